@@ -32,7 +32,7 @@ from quorate.base.keyspace import canonical_name, prefix_end, slot_of_name, stor
 from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
-from quorate.node.repair.saved_trees import PREFIX
+from quorate.replica.saved_trees import PREFIX
 from quorate.storage.envelope import digest_of, pack
 
 BATCH = 5_000

@@ -42,8 +42,8 @@ from quorate.base.keyspace import slot_of_name
 from quorate.base.limits import PARTITIONS_DEFAULT, SLOTS
 from quorate.cli.nodes.local_cluster import plan_cluster
 from quorate.dynamo.gossip.failure_detector import TICK_INTERVAL_MS
+from quorate.metadata.paxos.protocol import RecoveryQuestion
 from quorate.net.messages import PeerMessage
-from quorate.node.membership.paxos.protocol import RecoveryQuestion
 
 MGET_KEYS = 16
 KEYS_PER_NODE = 256

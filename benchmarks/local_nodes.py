@@ -18,7 +18,7 @@ from typing import Any
 from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
 from quorate.cli.nodes.local_cluster import plan_cluster
-from quorate.node.reports.documents import hints_document
+from quorate.interface.reports.documents import hints_document
 
 QUORATE = [sys.executable, "-m", "quorate.cli.main"]
 FIRST_PORT = int(os.environ.get("BENCHMARK_PORT", "20000"))

@@ -33,8 +33,8 @@ from local_nodes import QUORATE, Load, free_base_port
 from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
 from quorate.cli.nodes.local_cluster import plan_cluster
+from quorate.interface.reports.documents import hints_document
 from quorate.net.address import split_address
-from quorate.node.reports.documents import hints_document
 
 Window = dict[str, Any]
 VALUE_BYTES = 200

@@ -27,7 +27,7 @@ from quorate.dynamo.quorum.batch_messages import ReadBatch, WriteBatch
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, Write
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.net.messages import PeerMessage
-from quorate.node.requests import PutRequest
+from quorate.values.requests import PutRequest
 
 BUCKET = b"b"
 IN_FLIGHT_PER_NODE = 8

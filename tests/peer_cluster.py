@@ -8,9 +8,9 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 
 from quorate.base.members import Member
+from quorate.metadata.messages import Candidacy, CandidacyReply
 from quorate.net.handshake import Credentials, Identity
 from quorate.net.messages import PeerMessage
-from quorate.node.membership.messages import Candidacy, CandidacyReply
 
 CLUSTER_ID = "c1" * 16
 SECRET = b"a long and random cluster secret"

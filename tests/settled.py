@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from quorate.cli.connections.link import Link
-from quorate.node.reports.documents import hints_document
+from quorate.interface.reports.documents import hints_document
 
 SETTLE_TIMEOUT_S = 60.0
 _ASK_AGAIN_S = 0.1

@@ -15,12 +15,12 @@ from quorate.dynamo.quorum.messages import HintedWrite, Write, WriteReply
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import default_properties
 from quorate.dynamo.ring.transition import Stage
+from quorate.interface.store import Admin, MembershipChange
+from quorate.metadata.messages import Candidacy, StandingAsk, StandingReply
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.requests import AGED_TICKS, TICK_MS
-from quorate.node.consensus.register_types import Ballot
-from quorate.node.membership.messages import Candidacy, StandingAsk, StandingReply
-from quorate.node.requests import PutRequest
-from quorate.node.store import Admin, MembershipChange
+from quorate.values.registers.register_types import Ballot
+from quorate.values.requests import PutRequest
 from tests.guarantees.support.links import ABOUT_RINGS
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import SmallCluster

@@ -14,9 +14,9 @@ from quorate.dynamo.repair import exchange_responder
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Record, Sibling
+from quorate.interface.store import KeysPage, KeysRequest
 from quorate.net.messages import PeerMessage
-from quorate.node.listing import listing, scanner
-from quorate.node.store import KeysPage, KeysRequest
+from quorate.node.queries.listing import listing, scanner
 from tests.unit.exchange_cluster import damage, exchange, held, plant, record_of
 from tests.unit.small_cluster import SmallCluster, Wire
 

@@ -12,7 +12,7 @@ from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.store.bootstrap import OWING_INTERVAL_MS
 from quorate.net.messages import PeerMessage
-from quorate.node.reports.readiness import PATIENCE_MS
+from quorate.node.admin.reports.readiness import PATIENCE_MS
 from tests.unit.cluster_client import call
 from tests.unit.indexed_bucket import KEYS, create, fill, put
 from tests.unit.membership_cluster import MembershipCluster

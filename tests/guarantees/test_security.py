@@ -25,12 +25,12 @@ from quorate.base.errors import PeerError
 from quorate.base.members import Member
 from quorate.dynamo.quorum.messages import ForwardGet
 from quorate.dynamo.requests import GetRequest
+from quorate.metadata.contents import of_value
+from quorate.metadata.messages import Candidacy
 from quorate.net.codec import encode_messages
 from quorate.net.handshake import CANDIDATE, Credentials, Handshake, HandshakeRefused, Identity, RefusalCode, Role
-from quorate.node.membership.messages import Candidacy
-from quorate.node.membership.metadata import of_value
-from quorate.node.requests import ForwardPut, PutRequest
 from quorate.server.directory.data_directory import OTHERS, DataDirectory
+from quorate.values.requests import ForwardPut, PutRequest
 from tests.conftest import Cluster as RealCluster
 from tests.conftest import MakeCluster, run_cli
 from tests.peer_cluster import CLUSTER_ID

@@ -17,11 +17,11 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.transition import StagedRing
-from quorate.node.membership.messages import CandidacyReply
-from quorate.node.membership.metadata import ClusterMetadata, to_value
-from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.membership.secrets import ClusterSecret
-from quorate.node.users.users import User
+from quorate.metadata.contents import ClusterMetadata, to_value
+from quorate.metadata.messages import CandidacyReply
+from quorate.metadata.paxos.protocol import RingValue
+from quorate.metadata.secrets import ClusterSecret
+from quorate.metadata.users import User
 from quorate.server.cluster.cluster_file import (
     found_cluster,
     joined_cluster,

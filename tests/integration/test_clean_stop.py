@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from quorate.cli.connections.link import Link
-from quorate.node.reports.documents import hints_document
+from quorate.interface.reports.documents import hints_document
 from tests.conftest import Cluster, NodeProcess
 from tests.patience import answered
 from tests.settled import eventually, wait_for_all

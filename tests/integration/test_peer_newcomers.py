@@ -22,14 +22,14 @@ from quorate.base.members import Departed, Member
 from quorate.dynamo.quorum.messages import WriteReply
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.transition import staged
+from quorate.metadata.contents import ClusterMetadata, of_value, to_value
+from quorate.metadata.messages import Candidacy, CandidacyReply
+from quorate.metadata.paxos.protocol import RingValue
+from quorate.metadata.placement.create import create_ring
+from quorate.metadata.secrets import ClusterSecret, id_of_key
 from quorate.net.codec import encode_messages
 from quorate.net.framing import frame_header
 from quorate.net.handshake import CANDIDATE, Handshake, HandshakeRefused, Identity, Refusal, RefusalCode, Role
-from quorate.node.membership.create import create_ring
-from quorate.node.membership.messages import Candidacy, CandidacyReply
-from quorate.node.membership.metadata import ClusterMetadata, of_value, to_value
-from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.membership.secrets import ClusterSecret, id_of_key
 from tests.peer_cluster import CLUSTER_ID, SECRET, ManualTime, credentials, make_identity, make_member, member_id
 from tests.transport_peers import TLS, WAIT_SECONDS, Peer, RawPeer, members, peer_states, started
 

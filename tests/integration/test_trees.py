@@ -10,7 +10,7 @@ from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.base.ports import Space
 from quorate.cli.connections.link import Link
 from quorate.dynamo.store.merkle import Forest, leaves_per_partition
-from quorate.node.repair.saved_trees import Shape, load_trees
+from quorate.replica.saved_trees import Shape, load_trees
 from quorate.storage.envelope import unpack
 from tests.background_load import Users
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, MakeCluster

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from quorate._compiled import run_upon_sources
-from quorate.node.consensus.register_values import RegisterValue
+from quorate.values.registers.register_values import RegisterValue
 from quorate_testing.trials.node import main
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.node.pages import reset_trees
+from quorate.values.collections import reset_trees
 
 
 @pytest.fixture

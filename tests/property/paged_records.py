@@ -7,16 +7,16 @@ from hypothesis import strategies as st
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Record
-from quorate.node.crdt.changes import ADD, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, REMOVE, Change
-from quorate.node.crdt.elements import HASH, SORTED_SET, score_of
-from quorate.node.crdt.missed_writes import replies_of
-from quorate.node.pages import layout
-from quorate.node.pages.incremental_write import IncrementalWrite
-from quorate.node.pages.long_writes import precomputing
-from quorate.node.pages.merge import Merge, merging
-from quorate.node.pages.page_set import PageSet
-from quorate.node.pages.partial_records import RecordWrite
-from quorate.node.versions.write_rules import Rules
+from quorate.values.collections.long_writes import precomputing
+from quorate.values.collections.merge import Merge, merging
+from quorate.values.collections.partial_records import RecordWrite
+from quorate.values.crdt.missed_writes import replies_of
+from quorate.values.elements.changes import ADD, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, REMOVE, Change
+from quorate.values.elements.elements import HASH, SORTED_SET, score_of
+from quorate.values.pages import layout
+from quorate.values.pages.incremental_write import IncrementalWrite
+from quorate.values.pages.page_set import PageSet
+from quorate.values.versions.write_rules import Rules
 
 FANOUT = 2
 

@@ -22,10 +22,10 @@ from quorate.dynamo.versions.record import (
     Record,
     VersionVector,
 )
-from quorate.node.expiry.strings import change_expiry
-from quorate.node.versions.algebra import resolve_last_write_wins, sync, update
-from quorate.node.versions.contexts import context_of
-from quorate.node.versions.losers import without_losers
+from quorate.values.expiry.strings import change_expiry
+from quorate.values.versions.algebra import resolve_last_write_wins, sync, update
+from quorate.values.versions.contexts import context_of
+from quorate.values.versions.losers import without_losers
 from quorate_testing.sim.record_invariants import check
 from tests.property.causal_graph import NOTHING, CausalGraph, Event, History
 

@@ -19,12 +19,12 @@ from typing import Any
 import msgspec
 
 from quorate.base.errors import Unavailable
-from quorate.node.membership.paxos import protocol as rc
-from quorate.node.membership.paxos.chain import RingChain
-from quorate.node.membership.paxos.ledger import Held, LedgerState, Memory
-from quorate.node.membership.paxos.proposer import ATTEMPT_TIMEOUT_MS, End, Proposer, retry_delay_ms
-from quorate.node.membership.paxos.protocol import RingId, RingValue
-from quorate.node.membership.paxos.recovery import RecoveryRound
+from quorate.metadata.paxos import protocol as rc
+from quorate.metadata.paxos.chain import RingChain
+from quorate.metadata.paxos.ledger import Held, LedgerState, Memory
+from quorate.metadata.paxos.proposer import ATTEMPT_TIMEOUT_MS, End, Proposer, retry_delay_ms
+from quorate.metadata.paxos.protocol import RingId, RingValue
+from quorate.metadata.paxos.recovery import RecoveryRound
 
 GOSSIP_MS = 1_000.0
 Command = tuple[str, int]

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from quorate.dynamo.versions.record import Dot, Record, Sibling, VersionVector, encode_record
 from quorate.dynamo.versions.version_vectors import covers, descends, join
-from quorate.node.versions.algebra import resolve_last_write_wins, sync
+from quorate.values.versions.algebra import resolve_last_write_wins, sync
 from tests.property.pure_replicas import BIRTH_MS, Disk, PureReplicas, Reading
 from tests.sampling import examples
 

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 from quorate.base.errors import PeerError
 from quorate.dynamo.versions.record import encode_record
 from quorate.dynamo.versions.record_types import Record
-from quorate.node.crdt.edits import edited, edits_between
-from quorate.node.crdt.elements import SET
-from quorate.node.crdt.messages import EDITS_MAX
 from quorate.storage.element_types import Element
+from quorate.values.crdt.edits import edited, edits_between
+from quorate.values.crdt.messages import EDITS_MAX
+from quorate.values.elements.elements import SET
 from tests.sampling import examples
 
 ACTOR = 1 << 48

@@ -25,9 +25,8 @@ from quorate.dynamo.versions.record import (
     decode_record,
     encode_record,
 )
-from quorate.node.crdt.changes import ADD, ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, REMOVE, Change
-from quorate.node.crdt.elements import COUNTER, EXPIRY, HASH, has_names, values
-from quorate.node.crdt.sums import (
+from quorate.node.upkeep.tombstones.rules import collected
+from quorate.values.crdt.sums import (
     CATCH_UP_MS,
     DELIVERY_MS,
     OLD_RESETS_MAX,
@@ -36,14 +35,15 @@ from quorate.node.crdt.sums import (
     reset_elements,
     with_observed_resets,
 )
-from quorate.node.crdt.writes import ElementWrite
-from quorate.node.expiry.strings import change_expiry
-from quorate.node.tombstones.rules import collected
-from quorate.node.versions.algebra import sync, update
-from quorate.node.versions.context_tokens import decode_context, encode_context
-from quorate.node.versions.contexts import context_of
-from quorate.node.versions.results import got
-from quorate.node.versions.write_rules import SUPERSEDED_KEPT_MS, Rules
+from quorate.values.crdt.writes import ElementWrite
+from quorate.values.elements.changes import ADD, ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, REMOVE, Change
+from quorate.values.elements.elements import COUNTER, EXPIRY, HASH, has_names, values
+from quorate.values.expiry.strings import change_expiry
+from quorate.values.plain.results import got
+from quorate.values.versions.algebra import sync, update
+from quorate.values.versions.context_tokens import decode_context, encode_context
+from quorate.values.versions.contexts import context_of
+from quorate.values.versions.write_rules import SUPERSEDED_KEPT_MS, Rules
 from quorate_testing.sim.record_invariants import check
 from tests.sampling import first_of
 

@@ -2,7 +2,7 @@
 
 The judge keeps what a member forgets: every ring that it adopted in a former incarnation, where it may have voted. A
 member that comes to a forced ring with a vote, and was there in a former incarnation, could give a second one.
-Operators keep their word (`node.membership.paxos.voting_rights`): who is given up never comes back, and while a force
+Operators keep their word (`metadata.paxos.voting_rights`): who is given up never comes back, and while a force
 spreads nobody else decides or forces. They do not all keep to lost *majorities*, and may force at a member that lags,
 or that was wiped just now.
 
@@ -17,14 +17,14 @@ from typing import Any
 
 import pytest
 
-from quorate.node.membership.paxos import protocol as rc
-from quorate.node.membership.paxos import voting_rights
-from quorate.node.membership.paxos.chain import RingChain
-from quorate.node.membership.paxos.ledger import Held, LedgerState, Memory
-from quorate.node.membership.paxos.proposer import Proposer
-from quorate.node.membership.paxos.protocol import RingId, RingValue
-from quorate.node.membership.paxos.recovery import RecoveryRound
-from quorate.node.membership.plans.stages import FORCED_VERSIONS
+from quorate.metadata.paxos import protocol as rc
+from quorate.metadata.paxos import voting_rights
+from quorate.metadata.paxos.chain import RingChain
+from quorate.metadata.paxos.ledger import Held, LedgerState, Memory
+from quorate.metadata.paxos.proposer import Proposer
+from quorate.metadata.paxos.protocol import RingId, RingValue
+from quorate.metadata.paxos.recovery import RecoveryRound
+from quorate.metadata.placement.stages import FORCED_VERSIONS
 
 RUNS = 3_000
 STEPS = 40

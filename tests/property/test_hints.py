@@ -11,8 +11,8 @@ from quorate.dynamo.store.hint import Hint, hint_key, pack_hint, split_hint_key,
 from quorate.dynamo.store.hints import HintStore
 from quorate.dynamo.versions.record import Record, Sibling, decode_record, encode_record
 from quorate.dynamo.versions.values import Values
-from quorate.node.versions.algebra import sync
 from quorate.storage.commit_queue import CommitQueue
+from quorate.values.versions.algebra import sync
 from quorate_testing.sim.record_invariants import check
 from tests.sampling import examples
 from tests.unit.dynamo.store.node_ports import node_ports

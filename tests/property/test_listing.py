@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.node.listing import listing, scanner
-from quorate.node.store import KeysPage, KeysRequest
+from quorate.interface.store import KeysPage, KeysRequest
+from quorate.node.queries.listing import listing, scanner
 from tests.property.record_states import DEAD, LIVE, STATES
 from tests.sampling import examples
 from tests.unit.exchange_cluster import plant

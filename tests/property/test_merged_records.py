@@ -6,8 +6,8 @@ import hypothesis.strategies as st
 from hypothesis import given
 
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.node.restore.merged_records import merged_records
-from quorate.node.versions.algebra import sync
+from quorate.interface.backups.merged_records import merged_records
+from quorate.values.versions.algebra import sync
 from tests.property.pure_replicas import PureReplicas
 from tests.sampling import examples
 

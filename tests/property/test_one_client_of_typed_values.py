@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.node.crdt.changes import ADD, ADDED, ASSIGN, CLEAR, IF_ABSENT, REMOVE, Change
-from quorate.node.crdt.elements import COUNTER, HASH
-from quorate.node.requests import PutRequest
+from quorate.values.elements.changes import ADD, ADDED, ASSIGN, CLEAR, IF_ABSENT, REMOVE, Change
+from quorate.values.elements.elements import COUNTER, HASH
+from quorate.values.requests import PutRequest
 from tests.sampling import first_of
 from tests.unit.element_changes import TIMEOUT_MS, held
 from tests.unit.small_cluster import SmallCluster

@@ -21,19 +21,19 @@ from quorate.dynamo.versions.record import Context, Record, decode_record, encod
 from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.dynamo.write_flags import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.net.messages import NO_PREVIOUS
-from quorate.node.crdt.changes import Change
-from quorate.node.crdt.merge import unseen_elements
-from quorate.node.crdt.missed_writes import replies_of
-from quorate.node.crdt.sums import observed_resets_in
-from quorate.node.pages import layout
-from quorate.node.pages.conflicts import PagedConflict, conflict_if_paged, telling
-from quorate.node.pages.partial_records import RecordWrite
-from quorate.node.pages.replica.paged_puts import PagedPuts
-from quorate.node.pages.selections import LongSelection
-from quorate.node.plain.second_round import told
-from quorate.node.requests import PutRequest
-from quorate.node.versions.results import got
-from quorate.node.versions.write_rules import Rules
+from quorate.node.available.plain.paged_puts import PagedPuts
+from quorate.values.collections.conflicts import PagedConflict, conflict_if_paged, telling
+from quorate.values.collections.partial_records import RecordWrite
+from quorate.values.crdt.missed_writes import replies_of
+from quorate.values.crdt.sums import observed_resets_in
+from quorate.values.elements.changes import Change
+from quorate.values.elements.merge import unseen_elements
+from quorate.values.pages import layout
+from quorate.values.pages.selections import LongSelection
+from quorate.values.plain.results import got
+from quorate.values.plain.second_round import told
+from quorate.values.requests import PutRequest
+from quorate.values.versions.write_rules import Rules
 from tests.property.paged_records import FANOUT, replicas, writes
 from tests.sampling import examples
 from tests.unit.small_cluster import SmallCluster

@@ -14,25 +14,25 @@ from msgspec.structs import replace
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Element, Record, decode_record, encode_record
-from quorate.node.crdt.changes import ASSIGN, Change
-from quorate.node.crdt.elements import EXPIRY, HASH, SORTED_SET, score_of
-from quorate.node.crdt.missed_writes import replies_of
-from quorate.node.crdt.sorted_sets import PagedSortedSet, Place, SortedSet
-from quorate.node.crdt.writes import ElementWrite
-from quorate.node.pages import layout, tree
-from quorate.node.pages.adoption import BUILDERS, Adoption
-from quorate.node.pages.incremental_write import IncrementalWrite
-from quorate.node.pages.long_edits import LongEdit
-from quorate.node.pages.long_writes import adapts, precomputing
-from quorate.node.pages.members import Members, PagedMembers
-from quorate.node.pages.merge import synced
-from quorate.node.pages.page_log import entry_of, pages_in
-from quorate.node.pages.page_set import LEAF, PageSet, Row
-from quorate.node.pages.partial_records import RecordWrite
-from quorate.node.pages.selections import Selection, selected, selecting
-from quorate.node.versions.algebra import sync
-from quorate.node.versions.results import got
-from quorate.node.versions.write_rules import EXPIRED_KEPT_MS, Rules
+from quorate.values.collections.long_writes import adapts, precomputing
+from quorate.values.collections.members import Members, PagedMembers
+from quorate.values.collections.merge import synced
+from quorate.values.collections.partial_records import RecordWrite
+from quorate.values.collections.sorted_sets import PagedSortedSet, Place, SortedSet
+from quorate.values.crdt.missed_writes import replies_of
+from quorate.values.crdt.writes import ElementWrite
+from quorate.values.elements.changes import ASSIGN, Change
+from quorate.values.elements.elements import EXPIRY, HASH, SORTED_SET, score_of
+from quorate.values.pages import layout, tree
+from quorate.values.pages.adoption import BUILDERS, Adoption
+from quorate.values.pages.incremental_write import IncrementalWrite
+from quorate.values.pages.long_edits import LongEdit
+from quorate.values.pages.page_log import entry_of, pages_in
+from quorate.values.pages.page_set import LEAF, PageSet, Row
+from quorate.values.pages.selections import Selection, selected, selecting
+from quorate.values.plain.results import got
+from quorate.values.versions.algebra import sync
+from quorate.values.versions.write_rules import EXPIRED_KEPT_MS, Rules
 from tests.property.paged_records import (
     FANOUT,
     kinds,

@@ -19,9 +19,9 @@ from quorate.dynamo.store.records import RecordStore
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, Dot, Record, decode_record
 from quorate.dynamo.versions.version_vectors import covers
-from quorate.node.requests import PutRequest
-from quorate.node.versions.contexts import context_of
-from quorate.node.versions.new_versions import NodeVersions
+from quorate.replica.new_versions import NodeVersions
+from quorate.values.requests import PutRequest
+from quorate.values.versions.contexts import context_of
 from quorate_testing.sim.record_invariants import check
 from tests.property.causal_graph import NOTHING, CausalGraph, Event, History
 from tests.sampling import examples

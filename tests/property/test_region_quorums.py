@@ -14,14 +14,14 @@ from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable, majority
 from quorate.dynamo.ring.schemes import TOGETHER
 from quorate.dynamo.ring.transition import Stage, staged
-from quorate.node.membership.create import create_ring
-from quorate.node.membership.joint import JointPlacements
-from quorate.node.membership.metadata import ClusterMetadata, of_value, quorums, to_value
-from quorate.node.membership.plans import succession
-from quorate.node.membership.plans.advance import may_advance
-from quorate.node.membership.plans.plan import Plan, plan_join, plan_leave, plan_rename, plan_replace
-from quorate.node.membership.plans.region_changes import check_kept, check_unnamed
-from quorate.node.membership.regions import members_by_region, regions_of
+from quorate.metadata.contents import ClusterMetadata, of_value, quorums, to_value
+from quorate.metadata.placement.create import create_ring
+from quorate.metadata.placement.joint import JointPlacements
+from quorate.metadata.placement.regions import members_by_region, regions_of
+from quorate.metadata.plans import succession
+from quorate.metadata.plans.advance import may_advance
+from quorate.metadata.plans.plan import Plan, plan_join, plan_leave, plan_rename, plan_replace
+from quorate.metadata.plans.region_changes import check_kept, check_unnamed
 from tests.property.transition_model import member
 from tests.sampling import first_of
 

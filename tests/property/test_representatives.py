@@ -6,8 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling
-from quorate.node.retries.attempts import representatives
-from quorate.node.versions.algebra import live_siblings
+from quorate.values.versions.algebra import live_siblings
+from quorate.values.versions.attempts import representatives
 from tests.sampling import examples
 
 operations = st.integers(0, 5)

@@ -13,21 +13,21 @@ from quorate.base.errors import CallerError
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.node.crdt.changes import ASSIGN, DELETE, Change
-from quorate.node.crdt.elements import EXPIRY, HASH, SORTED_SET, values
-from quorate.node.crdt.missed_writes import replies_of
-from quorate.node.crdt.sorted_sets import PagedSortedSet, SortedSet
-from quorate.node.crdt.sums import DELIVERY_MS, RESETS_KEPT_MS, observed_resets_in
-from quorate.node.crdt.writes import ElementWrite
-from quorate.node.pages import layout
-from quorate.node.pages.members import PagedMembers
-from quorate.node.pages.merge import synced
-from quorate.node.pages.page_set import PageSet
-from quorate.node.pages.partial_records import RecordWrite
-from quorate.node.pages.reset_trees import LARGE_TREES_KEPT_MS, MANY_TREES, TREES_MAX, trees_in
-from quorate.node.versions.algebra import sync
-from quorate.node.versions.results import got
-from quorate.node.versions.write_rules import Rules
+from quorate.values.collections.members import PagedMembers
+from quorate.values.collections.merge import synced
+from quorate.values.collections.partial_records import RecordWrite
+from quorate.values.collections.reset_trees import LARGE_TREES_KEPT_MS, MANY_TREES, TREES_MAX, trees_in
+from quorate.values.collections.sorted_sets import PagedSortedSet, SortedSet
+from quorate.values.crdt.missed_writes import replies_of
+from quorate.values.crdt.sums import DELIVERY_MS, RESETS_KEPT_MS, observed_resets_in
+from quorate.values.crdt.writes import ElementWrite
+from quorate.values.elements.changes import ASSIGN, DELETE, Change
+from quorate.values.elements.elements import EXPIRY, HASH, SORTED_SET, values
+from quorate.values.pages import layout
+from quorate.values.pages.page_set import PageSet
+from quorate.values.plain.results import got
+from quorate.values.versions.algebra import sync
+from quorate.values.versions.write_rules import Rules
 from tests.property.paged_records import FANOUT, changes_of, precomputed, prepared, replicas, whole_keys, written
 from tests.sampling import examples
 

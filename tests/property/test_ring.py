@@ -15,7 +15,7 @@ from quorate.dynamo.ring.claim import claim
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.validation import check_ring
-from quorate.node.membership.create import create_ring
+from quorate.metadata.placement.create import create_ring
 from tests.sampling import examples
 
 CLUSTER = "c" * 32

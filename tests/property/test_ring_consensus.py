@@ -16,14 +16,14 @@ from typing import Any, Final
 import pytest
 from msgspec.structs import replace
 
-from quorate.node.membership.paxos import acceptor
-from quorate.node.membership.paxos import chain as ring_chain
-from quorate.node.membership.paxos import proposer as ring_proposer
-from quorate.node.membership.paxos import protocol as rc
-from quorate.node.membership.paxos.acceptor import Acceptor
-from quorate.node.membership.paxos.chain import RingChain
-from quorate.node.membership.paxos.ledger import LedgerState, Memory
-from quorate.node.membership.paxos.proposer import Proposer
+from quorate.metadata.paxos import acceptor
+from quorate.metadata.paxos import chain as ring_chain
+from quorate.metadata.paxos import proposer as ring_proposer
+from quorate.metadata.paxos import protocol as rc
+from quorate.metadata.paxos.acceptor import Acceptor
+from quorate.metadata.paxos.chain import RingChain
+from quorate.metadata.paxos.ledger import LedgerState, Memory
+from quorate.metadata.paxos.proposer import Proposer
 from tests.property.ring_network import Network, genesis, live, planned
 from tests.sampling import first_of
 

@@ -18,11 +18,11 @@ from quorate.dynamo.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, 
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.schemes import Quorum, sources_awaited
 from quorate.dynamo.ring.transition import Side, Stage, StagedRing, staged
-from quorate.node.membership.create import create_ring
-from quorate.node.membership.joint import JointPlacements
-from quorate.node.membership.plans.advance import may_advance
-from quorate.node.membership.plans.plan import Plan, plan_force, plan_join, plan_leave, plan_replace, plan_weight, start
-from quorate.node.membership.plans.stages import abort, begin, move_member, next_stage
+from quorate.metadata.placement.create import create_ring
+from quorate.metadata.placement.joint import JointPlacements
+from quorate.metadata.placement.stages import abort, begin, move_member, next_stage
+from quorate.metadata.plans.advance import may_advance
+from quorate.metadata.plans.plan import Plan, plan_force, plan_join, plan_leave, plan_replace, plan_weight, start
 from tests.property.transition_model import (
     DEFAULT,
     LARGE,

@@ -17,11 +17,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.node.membership.paxos import protocol as rc
-from quorate.node.membership.paxos.chain import RingChain
-from quorate.node.membership.paxos.ledger import Held, LedgerState, Memory
-from quorate.node.membership.paxos.proposer import Proposer
-from quorate.node.membership.paxos.recovery import RecoveryRound
+from quorate.metadata.paxos import protocol as rc
+from quorate.metadata.paxos.chain import RingChain
+from quorate.metadata.paxos.ledger import Held, LedgerState, Memory
+from quorate.metadata.paxos.proposer import Proposer
+from quorate.metadata.paxos.recovery import RecoveryRound
 from tests.property.ring_network import genesis, planned
 
 BASE = genesis((1, 2, 3))

@@ -7,9 +7,9 @@ import random
 import pytest
 
 from quorate.base.hyperloglog import registers_of
-from quorate.node.crdt.elements import HYPERLOGLOG
-from quorate.node.crdt.sketches import Sketch, sketch_in
 from quorate.storage.element_types import Element
+from quorate.values.crdt.sketches import Sketch, sketch_in
+from quorate.values.elements.elements import HYPERLOGLOG
 
 
 @pytest.mark.parametrize("seed", range(3))

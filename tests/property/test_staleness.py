@@ -12,8 +12,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.base.limits import STALENESS_GENERATION_MS, STALENESS_PEER_SAMPLES_MIN
-from quorate.node.reports.staleness.figures import configurations, links_of, resolution
-from quorate.node.reports.staleness.one_way_latencies import (
+from quorate.node.admin.reports.staleness.figures import configurations, links_of, resolution
+from quorate.node.admin.reports.staleness.trials import TIMES_MS, Link, Trials, lags
+from quorate.node.common.parts.one_way_latencies import (
     BUCKETS,
     LOWER_MS,
     Draw,
@@ -21,7 +22,6 @@ from quorate.node.reports.staleness.one_way_latencies import (
     bucket_of,
     draw_from,
 )
-from quorate.node.reports.staleness.trials import TIMES_MS, Link, Trials, lags
 
 pytestmark = pytest.mark.slow
 

@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Record, Sibling
-from quorate.node.tombstones.rules import NEVER, collectable, collected, dead_since_ms, may_be_collected
-from quorate.node.versions.algebra import sync, update
-from quorate.node.versions.contexts import context_of
+from quorate.node.upkeep.tombstones.rules import NEVER, collectable, collected, dead_since_ms, may_be_collected
+from quorate.values.versions.algebra import sync, update
+from quorate.values.versions.contexts import context_of
 from quorate_testing.sim.record_invariants import check
 from tests.property.pure_replicas import BIRTH_MS, Disk, PureReplicas, PureStore
 from tests.sampling import examples

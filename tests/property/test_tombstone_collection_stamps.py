@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from quorate.node.tombstones.stamps import CollectionStamps, time_of
+from quorate.replica.tombstones.stamps import CollectionStamps, time_of
 from tests.sampling import examples
 
 MEMBERS = (1, 2, 3)

@@ -22,10 +22,10 @@ from quorate.dynamo.ring.transition import Side
 from quorate.dynamo.store import trees as trees_module
 from quorate.dynamo.store.merkle import Forest, HashTree, children, leaf_of, widths
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, encode_record
-from quorate.node.membership.metadata import ClusterMetadata, to_value
-from quorate.node.membership.plans.stages import begin
-from quorate.node.requests import PutRequest
+from quorate.metadata.contents import ClusterMetadata, to_value
+from quorate.metadata.placement.stages import begin
 from quorate.storage.envelope import unpack
+from quorate.values.requests import PutRequest
 from tests.sampling import examples
 from tests.unit.small_cluster import SmallCluster
 from tests.unit.tree_twin import differing

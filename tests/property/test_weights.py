@@ -12,10 +12,10 @@ from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.record import Context, Sibling
 from quorate.net.codec import encode_messages
 from quorate.net.messages import PeerMessage
-from quorate.node.consensus.register_types import Ballot
-from quorate.node.crdt.messages import PartialWrite
 from quorate.node.messages import CODEC
-from quorate.node.requests import ForwardPut, PutRequest
+from quorate.values.crdt.messages import PartialWrite
+from quorate.values.registers.register_types import Ballot
+from quorate.values.requests import ForwardPut, PutRequest
 from tests.sampling import examples
 
 MOST = (1 << 64) - 1

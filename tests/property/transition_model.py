@@ -22,9 +22,9 @@ import msgspec
 from quorate.base.members import Member
 from quorate.dynamo.ring.schemes import Quorum, sources_awaited
 from quorate.dynamo.ring.transition import Side, Stage, StagedRing
-from quorate.node.membership.joint import Change, JointPlacement, JointPlacements
-from quorate.node.membership.plans.advance import may_advance
-from quorate.node.membership.plans.stages import abort, begin, connecting, next_stage
+from quorate.metadata.placement.joint import Change, JointPlacement, JointPlacements
+from quorate.metadata.placement.stages import abort, begin, connecting, next_stage
+from quorate.metadata.plans.advance import may_advance
 
 STATES_MAX = 60_000
 DEFAULT = Quorum(3, 2, 2)

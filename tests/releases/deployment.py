@@ -9,7 +9,7 @@ from pathlib import Path
 
 import redis
 
-from quorate.node.reports.documents import hints_document
+from quorate.interface.reports.documents import hints_document
 from tests import conftest
 from tests.conftest import PATIENT_TIMEOUT_MS, free_base_port
 from tests.releases.installed import Release

@@ -6,8 +6,8 @@ import msgspec
 
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
-from quorate.node.requests import PutRequest
-from quorate.node.store import Admin
+from quorate.interface.store import Admin
+from quorate.values.requests import PutRequest
 from quorate_testing.sim.run import SimOptions, Simulation
 
 BUCKET = b"carts"

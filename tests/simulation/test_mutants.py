@@ -16,7 +16,7 @@ import pytest
 from quorate.base.errors import CallerError
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.store.records import RecordStore
-from quorate.node.plain.put import ExtendedPut
+from quorate.node.available.plain.put import ExtendedPut
 from quorate_testing.sim.faults.kinds import ALL_KINDS
 from quorate_testing.sim.history import Violation
 from quorate_testing.sim.mutants.hunt import SEEDS_MAX, Hunt, hunt, hunt_ranges, median_seeds, seen_by

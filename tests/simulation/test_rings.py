@@ -8,9 +8,9 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.keyspace import storage_key
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.transition import staged
-from quorate.node.membership.create import create_ring
-from quorate.node.membership.metadata import ClusterMetadata, to_value
-from quorate.node.membership.plans.succession import with_buckets, with_changes
+from quorate.metadata.contents import ClusterMetadata, to_value
+from quorate.metadata.placement.create import create_ring
+from quorate.metadata.plans.succession import with_buckets, with_changes
 from quorate_testing.sim.rings import Rings
 from tests.property.transition_model import member
 

@@ -10,10 +10,10 @@ from quorate.base.failure import Failure
 from quorate.base.ports import Space
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
-from quorate.node.membership.current_ring import LEDGER_KEY
-from quorate.node.membership.metadata import of_value
-from quorate.node.membership.paxos.ledger import LedgerState
-from quorate.node.store import KeysPage, KeysRequest, MembershipChange
+from quorate.interface.store import KeysPage, KeysRequest, MembershipChange
+from quorate.metadata.contents import of_value
+from quorate.metadata.current_ring import LEDGER_KEY
+from quorate.metadata.paxos.ledger import LedgerState
 from quorate.storage.documents import opened
 from tests.planted_bugs import caught
 from tests.simulation.story import BUCKET, Story

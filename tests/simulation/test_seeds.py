@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from quorate.dynamo.ring.transition import staged
-from quorate.node.membership.joint import JointPlacements
+from quorate.metadata.placement.joint import JointPlacements
 from quorate_testing.sim import placement_check
 from quorate_testing.sim.batch import replay_command
 from quorate_testing.sim.cluster import add_counts

@@ -13,8 +13,8 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
-from quorate.node.requests import PutRequest
-from quorate.node.store import Admin
+from quorate.interface.store import Admin
+from quorate.values.requests import PutRequest
 from tests.simulation.story import BUCKET, Story
 from tests.simulation.tiers import tiers
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.keyspace import storage_key
-from quorate.node.crdt.changes import ADD, ASSIGN, REMOVE, Change
-from quorate.node.crdt.elements import COUNTER, HASH, SET
-from quorate.node.crdt.writes import ElementWrite
+from quorate.values.crdt.writes import ElementWrite
+from quorate.values.elements.changes import ADD, ASSIGN, REMOVE, Change
+from quorate.values.elements.elements import COUNTER, HASH, SET
 from quorate_testing.sim.element_client import (
     BUCKET_ELEMENTS,
     ElementHistory,

@@ -6,7 +6,7 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.dynamo.versions.record import Sibling, VersionVector
-from quorate.node.store import Admin
+from quorate.interface.store import Admin
 from quorate_testing.sim.graves import Graves
 from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Ack, History, ReadEntry, WriteEntry
 from quorate_testing.sim.registers.history import LINEARIZABLE, NOT_LINEARIZABLE, READ, UNDECIDED, WRITE

@@ -11,8 +11,8 @@ from quorate.base.failure import Failure
 from quorate.base.ports import Engine, Space
 from quorate.dynamo.requests import PutResult
 from quorate.node.node import Node
-from quorate.node.requests import PutRequest
 from quorate.storage.commit_queue import CommitQueue
+from quorate.values.requests import PutRequest
 from quorate_testing.sim.disk import Disk, Operation, SimEngine
 from quorate_testing.sim.faults import DISK_ERROR, DISK_FULL, READ_ONLY
 from quorate_testing.sim.loop import Process, VirtualLoop

@@ -9,9 +9,9 @@ import pytest
 
 from quorate.base.limits import PEER_PING_INTERVAL_MS, PEER_SILENCE_TIMEOUT_MS
 from quorate.base.members import Departed
+from quorate.metadata.messages import Candidacy, CandidacyReply
 from quorate.net.messages import PeerMessage
-from quorate.node.membership.messages import Candidacy, CandidacyReply
-from quorate.node.reports.messages import StatusRequest
+from quorate.node.admin.reports.messages import StatusRequest
 from quorate_testing.sim.clocks import MachineClock
 from quorate_testing.sim.layout import Layout, make_ring
 from quorate_testing.sim.loop import Process, VirtualLoop

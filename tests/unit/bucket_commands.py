@@ -9,11 +9,11 @@ from typing import Any
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
-from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
-from quorate.node.requests import PutRequest
-from quorate.node.restore.merged_records import merged_records
-from quorate.node.store import Admin, RestoredRecord
+from quorate.interface.backups.merged_records import merged_records
+from quorate.interface.reports.bucket_sizes import SizesPage, SizesRequest
+from quorate.interface.store import Admin, RestoredRecord
 from quorate.storage.envelope import unpack
+from quorate.values.requests import PutRequest
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster
 

@@ -6,11 +6,11 @@ from typing import Any
 
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
+from quorate.interface.store import Admin
 from quorate.net.messages import PeerMessage
-from quorate.node.crdt.changes import ADD, Change
-from quorate.node.crdt.elements import COUNTER
-from quorate.node.store import Admin
-from quorate.node.tombstones.messages import HoldsAsk
+from quorate.replica.tombstones.messages import HoldsAsk
+from quorate.values.elements.changes import ADD, Change
+from quorate.values.elements.elements import COUNTER
 from tests.unit.membership_cluster import MembershipCluster
 
 

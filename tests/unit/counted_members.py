@@ -7,9 +7,9 @@ from typing import Any
 
 from quorate.dynamo.requests import PutResult
 from quorate.net.messages import PeerMessage
-from quorate.node.crdt.changes import ADD, Change
-from quorate.node.crdt.elements import SORTED_SET, score_of
-from quorate.node.requests import PutRequest
+from quorate.values.elements.changes import ADD, Change
+from quorate.values.elements.elements import SORTED_SET, score_of
+from quorate.values.requests import PutRequest
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.paged_cluster import client
 

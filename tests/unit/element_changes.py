@@ -7,9 +7,9 @@ from typing import Any
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Record, decode_record
-from quorate.node.crdt.changes import ADD, ASSIGN, REMOVE, Change
-from quorate.node.crdt.elements import COUNTER, HASH, SET, values
-from quorate.node.requests import PutRequest
+from quorate.values.elements.changes import ADD, ASSIGN, REMOVE, Change
+from quorate.values.elements.elements import COUNTER, HASH, SET, values
+from quorate.values.requests import PutRequest
 from tests.unit.small_cluster import SmallCluster
 
 TIMEOUT_MS = 1_000

@@ -17,8 +17,8 @@ from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling, decode_record, encode_record
 from quorate.net.messages import PeerMessage
 from quorate.net.waits import run
-from quorate.node.versions.algebra import sync
 from quorate.storage.envelope import digest_of, pack, unpack
+from quorate.values.versions.algebra import sync
 from tests.unit.small_cluster import SmallCluster
 
 

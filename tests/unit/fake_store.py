@@ -21,15 +21,11 @@ from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketTable
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Context, Record
-from quorate.node.crdt.changes import IF_PRESENT, IF_UNCHANGED
-from quorate.node.crdt.writes import ElementWrite
-from quorate.node.expiry.strings import change_expiry
-from quorate.node.indexes.queries import IndexesDocument
-from quorate.node.notifications.protocol import RedisSettings
-from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
-from quorate.node.requests import PutRequest
-from quorate.node.restore.merged_backups import Source
-from quorate.node.store import (
+from quorate.interface.index_queries import IndexesDocument
+from quorate.interface.merged_backups import Source
+from quorate.interface.notifications.protocol import RedisSettings
+from quorate.interface.reports.bucket_sizes import SizesPage, SizesRequest
+from quorate.interface.store import (
     NO_REMEDY,
     Admin,
     ExpiryRequest,
@@ -42,11 +38,15 @@ from quorate.node.store import (
     RestoredRecord,
     RotationStep,
 )
-from quorate.node.transactions.protocol import CommitRequest, CommitResult
-from quorate.node.users.users import PasswordHash, User, UserChange, changed_users, users_document, without_user
-from quorate.node.versions.algebra import live_siblings, update
-from quorate.node.versions.contexts import context_of
-from quorate.node.versions.results import got
+from quorate.metadata.users import PasswordHash, User, UserChange, changed_users, users_document, without_user
+from quorate.values.crdt.writes import ElementWrite
+from quorate.values.elements.changes import IF_PRESENT, IF_UNCHANGED
+from quorate.values.expiry.strings import change_expiry
+from quorate.values.plain.results import got
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import CommitRequest, CommitResult
+from quorate.values.versions.algebra import live_siblings, update
+from quorate.values.versions.contexts import context_of
 
 ACTOR = (1 << 48) | 1
 PARTITIONS = 64

@@ -7,7 +7,7 @@ import random
 from typing import Any
 
 from quorate.base.ports import Space
-from quorate.node.indexes.builds import ROWS
+from quorate.node.queries.indexes.builds import ROWS
 from tests.unit.cluster_client import ClusterClient, call, server_of
 from tests.unit.membership_cluster import MembershipCluster
 

@@ -10,8 +10,8 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import PutResult
-from quorate.node.pages.page_set import PageSet
-from quorate.node.requests import PutRequest
+from quorate.values.pages.page_set import PageSet
+from quorate.values.requests import PutRequest
 from tests.unit.cluster_client import ClusterClient
 from tests.unit.small_cluster import SmallCluster
 

@@ -14,12 +14,12 @@ from quorate.base.members import Member
 from quorate.base.ports import Space
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage, StagedRing
+from quorate.interface.store import Admin, MembershipChange
+from quorate.metadata.contents import of_value
+from quorate.metadata.messages import Candidacy, CandidacyReply, StandingReply
+from quorate.metadata.paxos.protocol import RingValue
 from quorate.net.messages import PeerMessage
-from quorate.node.membership.messages import Candidacy, CandidacyReply, StandingReply
-from quorate.node.membership.metadata import of_value
-from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.membership.plans.driver import UNASKED
-from quorate.node.store import Admin, MembershipChange
+from quorate.node.admin.plans.driver import UNASKED
 from tests.unit.small_cluster import SmallCluster, member
 from tests.unit.tree_twin import differing, digests_in
 

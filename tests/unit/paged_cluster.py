@@ -9,8 +9,8 @@ import pytest
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.ring.buckets import BucketProperties, Conflicts
-from quorate.node.pages.page_log import LOGS
-from quorate.node.pages.page_set import LEAF, PAGES
+from quorate.values.pages.page_log import LOGS
+from quorate.values.pages.page_set import LEAF, PAGES
 from tests.unit.cluster_client import ClusterClient, server_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster

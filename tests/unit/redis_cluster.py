@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from quorate.node.store import Admin, MembershipChange
+from quorate.interface.store import Admin, MembershipChange
 from tests.unit.cluster_client import session_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import Session, command, parse_replies

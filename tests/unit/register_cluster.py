@@ -9,12 +9,12 @@ from quorate.dynamo.requests import GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
 from quorate.net.messages import PeerMessage
-from quorate.node.consensus.register_store import RegisterStore
-from quorate.node.consensus.register_types import Ballot
-from quorate.node.crdt.changes import ADD, Change
-from quorate.node.crdt.elements import COUNTER
-from quorate.node.groups.messages import Accept, Accepted, Prepare
-from quorate.node.requests import PutRequest
+from quorate.replica.registers.messages import Accept, Accepted, Prepare
+from quorate.replica.registers.register_store import RegisterStore
+from quorate.values.elements.changes import ADD, Change
+from quorate.values.elements.elements import COUNTER
+from quorate.values.registers.register_types import Ballot
+from quorate.values.requests import PutRequest
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster

@@ -21,18 +21,18 @@ from quorate.dynamo.ring.buckets import BucketProperties, BucketTable, copies_fo
 from quorate.dynamo.ring.transition import StagedRing, staged
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Context
+from quorate.metadata.contents import ClusterMetadata, to_value
+from quorate.metadata.paxos.protocol import RingValue
+from quorate.metadata.placement.create import create_ring
+from quorate.metadata.plans.succession import hosts_of
+from quorate.metadata.secrets import ClusterSecret
 from quorate.net.messages import PeerMessage
-from quorate.node.groups.service import in_leader_order
-from quorate.node.membership.create import create_ring
-from quorate.node.membership.metadata import ClusterMetadata, to_value
-from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.membership.plans.succession import hosts_of
-from quorate.node.membership.secrets import ClusterSecret
+from quorate.node.consistent.groups.service import in_leader_order
 from quorate.node.messages import CODEC
 from quorate.node.node import Node
-from quorate.node.requests import PutRequest
-from quorate.node.versions.write_rules import EXPIRED_KEPT_MS
 from quorate.storage.envelope import unpack
+from quorate.values.requests import PutRequest
+from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 from quorate_testing.sim.cluster import table_with
 from tests.unit.small_machine import DictEngine, Ports, World
 

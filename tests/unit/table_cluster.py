@@ -16,7 +16,7 @@ from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.completions import Attempt
 from quorate.data.tables.upkeep import Upkeep
-from quorate.node.users.users import EVERYTHING, Account
+from quorate.metadata.users import EVERYTHING, Account
 from tests.unit.membership_cluster import MembershipCluster
 
 Document = dict[str, Any]

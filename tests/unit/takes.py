@@ -9,8 +9,8 @@ from typing import Any
 from urllib.parse import unquote_to_bytes
 
 from quorate.dynamo.quorum.messages import Write
-from quorate.node.crdt.messages import PartialWrite
-from quorate.node.leases.messages import TakePrepare
+from quorate.node.available.leases.messages import TakePrepare
+from quorate.values.crdt.messages import PartialWrite
 from tests.unit.redis_cluster import AP, EU, US, Regions, TaggedCluster, on_key, send
 from tests.unit.resp_session import Session
 

@@ -9,8 +9,8 @@ from typing import Any
 from hiredis import ReplyError
 
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.requests import PutRequest
-from quorate.node.transactions.intent_types import Pending
+from quorate.values.intent_types import Pending
+from quorate.values.requests import PutRequest
 from tests.unit.cluster_client import server_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import FakeTransport, command, parse_replies

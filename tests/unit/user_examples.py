@@ -5,8 +5,8 @@ from __future__ import annotations
 import base64
 from functools import lru_cache
 
-from quorate.node.users import users
-from quorate.node.users.users import SALT_BYTES, PasswordHash, User, hash_slowly
+from quorate.metadata import users
+from quorate.metadata.users import SALT_BYTES, PasswordHash, User, hash_slowly
 
 users._N = 2
 

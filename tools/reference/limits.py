@@ -11,10 +11,9 @@ from quorate.api import logins
 from quorate.base import limits
 from quorate.cli.nodes import local_cluster
 from quorate.dynamo.ring import buckets
-from quorate.node.buckets import bucket_epochs
-from quorate.node.membership import metadata
-from quorate.node.transactions import snapshots
-from quorate.node.users import users
+from quorate.interface import snapshots
+from quorate.metadata import bucket_epochs, users
+from quorate.metadata import contents as metadata
 from quorate.server import configuration
 
 _DAY_MS: Final = 86_400_000

@@ -16,8 +16,8 @@ from collections.abc import Callable, Container
 from typing import Final
 
 from quorate.base.ports import Scheduler
+from quorate.metadata.users import DEFAULT_USER
 from quorate.net.address import without_passwords
-from quorate.node.users.users import DEFAULT_USER
 
 REPEATED_MS: Final = 60_000.0
 KINDS_MAX: Final = 256

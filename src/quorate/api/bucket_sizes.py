@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, stored_bucket
 from quorate.base.steps import Wait, run
-from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
-from quorate.node.store import ClusterAdmin
-from quorate.node.users.users import Account
+from quorate.interface.reports.bucket_sizes import SizesPage, SizesRequest
+from quorate.interface.store import ClusterAdmin
+from quorate.metadata.users import Account
 
 
 def readable_sizes(

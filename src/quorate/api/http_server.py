@@ -34,8 +34,8 @@ from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.base.ports import Cancellable, Clock, Scheduler
 from quorate.data.rights import Need
-from quorate.node.buckets.table_names import BUCKET_PREFIX
-from quorate.node.store import Store
+from quorate.interface.store import Store
+from quorate.metadata.table_names import BUCKET_PREFIX
 
 FAILURES_LOGGED_MAX = 10
 """The most failed requests that are logged in one second."""

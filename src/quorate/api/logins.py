@@ -25,8 +25,8 @@ import msgspec
 
 from quorate.api.audit import ACCEPTED, OLD_PASSWORD, Audit, host_of
 from quorate.base.ports import Clock, Scheduler
-from quorate.node.membership.secrets import ClusterSecret
-from quorate.node.users.users import (
+from quorate.metadata.secrets import ClusterSecret
+from quorate.metadata.users import (
     DEFAULT_USER,
     EVERYTHING,
     NOTHING,

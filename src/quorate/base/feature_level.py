@@ -2,7 +2,7 @@
 
 The ring carries the level. A node writes nothing that a program of that level cannot read, so old and new programs work
 side by side, and a node can go back to its old program. An operator raises the level once all members support the next
-one (`node.membership.level_changes`). From then on the handshake refuses older programs, and older programs refuse the
+one (`node.admin.level_changes`). From then on the handshake refuses older programs, and older programs refuse the
 data directories (`server.directory.data_directory`). A level is never lowered, and a new cluster starts at the highest.
 
     9    Quorate 0.10

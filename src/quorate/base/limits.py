@@ -4,8 +4,9 @@ The unit comes last in each name. Limits on keys and values apply only to client
 transfers: a record that was once accepted must always be able to travel.
 
 An *element* is one member or field of a collection. A large collection is stored outside its record, in a tree of
-*pages* (`node.pages`). A *pop* is a command that removes and returns an element, such as LPOP. Clients give each write
-an *operation id*. A key remembers the ids of overwritten writes, so that a late retry cannot bring an old value back.
+*pages* (`values.pages`). A *pop* is a command that removes and returns an element, such as LPOP. Clients give each
+write an *operation id*. A key remembers the ids of overwritten writes, so that a late retry cannot bring an old value
+back.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ PAGE_CACHE_BYTES: Final = 8 * MIB
 PAGE_LOGS_BYTES_MAX: Final = 32 * MIB
 """The memory for all logs of page changes. A busy collection logs its changes, and stores whole pages only later."""
 PAGE_ENTRY_BYTES_MAX: Final = 64 * KIB
-"""The maximum size of one entry in a busy collection's log of changes (`node.pages.page_log`)."""
+"""The maximum size of one entry in a busy collection's log of changes (`values.pages.page_log`)."""
 PAGE_ENTRIES_WAITING_MAX: Final = 256
 """How many changes to pages a node buffers until those pages arrive. Above this, the oldest change is dropped."""
 PAGES_KEPT_MS: Final = 5_000
@@ -111,7 +112,7 @@ DEDUPLICATION_STEP_ROWS: Final = 512
 """How many stored operation ids of overwritten writes the background cleanup reads in one step."""
 ARRIVALS_MAX: Final = 4_096
 """For how many puts a replica remembers the key's previous version vector. It does so when repair delivers a put before
-the put's own message arrives (`node.crdt.arrivals`)."""
+the put's own message arrives (`replica.arrivals`)."""
 OPEN_PUT_WAITS_MAX: Final = 2
 """How many times a write to a counter or collection waits for concurrent puts of the same key to finish."""
 REGISTER_OPERATIONS_MAX: Final = 64
@@ -168,7 +169,7 @@ COMMIT_MS_MAX: Final = 30_000
 COMMIT_RECORD_KEPT_MS: Final = 20_000
 """For this long, other nodes leave a transaction's commit record in place: its coordinator may still read it."""
 COMMIT_RECORDS_MAX: Final = 1_024
-"""How many transactions' commit records one key may hold (`node.transactions.protocol`)."""
+"""How many transactions' commit records one key may hold (`values.transactions.protocol`)."""
 COMMIT_NAMES_BYTES_MAX: Final = 4 * MIB
 """The maximum total size of the key names that one transaction writes, because its commit record lists them all."""
 WATCHED_KEYS_MAX: Final = 1_024
@@ -252,6 +253,8 @@ FAN_OUT_REQUESTS_MAX: Final = 64
 """Requests that one command on several keys (MGET, DEL) has in flight at once."""
 FAN_OUT_READ_BYTES_MAX: Final = 32 * MIB
 """While a node's running gets hold this many bytes, each multi-key command sends only one request at a time."""
+SCAN_PARTITIONS_MAX: Final = 64
+"""Partitions in one request of a listing or a snapshot."""
 SCAN_CURSORS_MAX: Final = 1024
 """SCAN positions that a node remembers; the least recently used one is forgotten."""
 ERROR_REPLY_BYTES_MAX: Final = 1 * KIB
@@ -447,7 +450,7 @@ DAMAGED_KEYS_MAX: Final = 16_384
 """How many damaged keys a node remembers. Reading a forgotten one again rebuilds that partition's Merkle tree."""
 
 # Garbage collection (`COLLECT_`) of tombstones and expired values. A background scan (`SWEEP_`) finds them. All
-# replicas confirm that they hold a batch of them, and remove it after a wait (`node.tombstones.rules`).
+# replicas confirm that they hold a batch of them, and remove it after a wait (`node.upkeep.tombstones.rules`).
 COLLECT_ENTRIES_MAX: Final = 256
 """The most keys that one garbage collection message may name."""
 COLLECT_BATCH_ENTRIES: Final = 256

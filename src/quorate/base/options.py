@@ -45,4 +45,4 @@ class NodeOptions(msgspec.Struct, frozen=True):
     sync_transactions: bool = True
     """Whether multi-key transactions fsync each step, whatever the `durability` of their buckets."""
     collect_quiet_ms: int = limits.COLLECT_QUIET_MS
-    """The wait between all replicas confirming a tombstone and its removal (`node.tombstones.rules`)."""
+    """The wait between all replicas confirming a tombstone and its removal (`node.upkeep.tombstones.rules`)."""

@@ -56,7 +56,8 @@ class Scheduler(Protocol):
 class PeerHandler(Protocol):
     """The callbacks through which a transport reports to its node. Members are named by their numbers.
 
-    When two members connect, they exchange greetings (`node.peers.incarnations`) before `on_connected` and any message.
+    When two members connect, they exchange greetings (`node.admin.peers.incarnations`) before `on_connected` and any
+    message.
     """
 
     @property

@@ -37,7 +37,8 @@ class Traffic:
     def __init__(self, now_ms: float) -> None:
         self.countdown = 1
         self.grown: dict[tuple[int, bytes, bytes], int] = {}
-        """The keys that may have become large: (partition, bucket, key) → bytes written (`node.reports.large_keys`)."""
+        """The keys that may have become large: (partition, bucket, key) → bytes written
+        (`node.admin.reports.large_keys`)."""
         self._distance = 1
         # The state of a private random generator, so that sampling does not consume the simulator's random numbers.
         self._random = 1

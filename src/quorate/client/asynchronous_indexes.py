@@ -14,7 +14,7 @@ from quorate.client.calls import Calls, document, patiently
 from quorate.client.values import Codec, Got, got_of_reply
 from quorate.client.wire.commands import key_text, listing_command, page_size, read_command
 from quorate.client.wire.protocol import Command
-from quorate.node.indexes.feed_protocol import POLL_MS, Repeats
+from quorate.interface.feeds import POLL_MS, Repeats
 
 T = TypeVar("T")
 Page = tuple[list[T], str]

@@ -23,7 +23,7 @@ from quorate.client.values import Got
 from quorate.client.wire.commands import Key, whole_seconds
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.version_vectors import writes_after
-from quorate.node.versions.context_tokens import decode_context
+from quorate.values.versions.context_tokens import decode_context
 
 _OWN_WRITES_MAX: Final = 4
 """How often a holder retries after finding one of its own writes in the lock that it had believed to have failed."""

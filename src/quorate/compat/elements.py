@@ -6,8 +6,8 @@ Such records keep their bytes until a client writes the key, because replicas co
 from __future__ import annotations
 
 from quorate.dynamo.versions.record_types import Sibling
-from quorate.node.crdt.elements import COUNTER, EXPIRY, elements_of
 from quorate.storage.element_types import Elements
+from quorate.values.elements.elements import COUNTER, EXPIRY, elements_of
 
 
 def shared_expiry(elements: Elements) -> tuple[int, bool]:

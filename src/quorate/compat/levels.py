@@ -15,7 +15,7 @@ FIRST_LEVEL: Final = 1
 FORMAT_1_LEVEL: Final = 2
 """The level that a ring gets when it is converted from data format 1. It is then migrated like any other."""
 UNTRACED_LEVEL: Final = 2
-"""The only level at which transactions left no traces (`node.transactions.traces`)."""
+"""The only level at which transactions left no traces (`values.transactions.traces`)."""
 
 
 def may_lack_traces(level_before: int, level_after: int) -> bool:

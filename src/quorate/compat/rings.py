@@ -29,11 +29,11 @@ from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.keyspace import stored_bucket
 from quorate.compat.levels import FIRST_LEVEL, UNTRACED_LEVEL
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.node.membership.metadata import ClusterMetadata, of_value, to_value
-from quorate.node.membership.paxos.ledger import LedgerState
-from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.membership.regions import bits_of, deciding_bits, regions_keeping, regions_of, sizes_of
-from quorate.node.transactions.traces import ANY, TRACED_BUCKETS_MAX
+from quorate.metadata.contents import ClusterMetadata, of_value, to_value
+from quorate.metadata.paxos.ledger import LedgerState
+from quorate.metadata.paxos.protocol import RingValue
+from quorate.metadata.placement.regions import bits_of, deciding_bits, regions_keeping, regions_of, sizes_of
+from quorate.values.transactions.traces import ANY, TRACED_BUCKETS_MAX
 
 _decode: Final = msgspec.msgpack.Decoder(ClusterMetadata).decode
 

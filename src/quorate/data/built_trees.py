@@ -21,16 +21,16 @@ from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session
 from quorate.dynamo.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import VersionVector
-from quorate.node.crdt.changes import ASSIGN, Change
-from quorate.node.crdt.elements import SORTED_SET
-from quorate.node.expiry.fields import assignments, elements_after
-from quorate.node.pages import layout, tree
-from quorate.node.pages.adoption import Adoption, Builder
-from quorate.node.pages.long_edits import LongEdit
-from quorate.node.pages.members import PagedMembers
-from quorate.node.pages.page_set import Row
-from quorate.node.pages.partial_records import refuse_oversized_pages
 from quorate.storage.element_types import Elements, ElementValue
+from quorate.values.collections.members import PagedMembers
+from quorate.values.collections.partial_records import refuse_oversized_pages
+from quorate.values.elements.changes import ASSIGN, Change
+from quorate.values.elements.elements import SORTED_SET
+from quorate.values.expiry.fields import assignments, elements_after
+from quorate.values.pages import layout, tree
+from quorate.values.pages.adoption import Adoption, Builder
+from quorate.values.pages.long_edits import LongEdit
+from quorate.values.pages.page_set import Row
 
 T = TypeVar("T")
 

@@ -19,8 +19,8 @@ from quorate.data.typed.typed_values import as_typed_put, is_typed
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
-from quorate.node.crdt.changes import IF_PRESENT, IF_UNCHANGED
-from quorate.node.requests import PutRequest
+from quorate.values.elements.changes import IF_PRESENT, IF_UNCHANGED
+from quorate.values.requests import PutRequest
 
 
 class Condition(NamedTuple):

@@ -13,7 +13,7 @@ from quorate.data.key_locks import KeyLocks
 from quorate.data.keys import Key
 from quorate.data.long_steps import LongSteps
 from quorate.data.waiting import Lines
-from quorate.node.store import KeyStore
+from quorate.interface.store import KeyStore
 
 
 class Database:

@@ -21,7 +21,11 @@ from quorate.data.types.streams.stored import ID_MAX, Stream, id_text, parse_id
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Context
 from quorate.dynamo.versions.record_types import VersionVector
-from quorate.node.crdt.changes import (
+from quorate.interface.store import KeysRequest
+from quorate.storage.element_types import ElementValue
+from quorate.values.collections.members import Members
+from quorate.values.collections.sorted_sets import SortedSet
+from quorate.values.elements.changes import (
     ASSIGN,
     IF_ABSENT,
     IF_KEY_PRESENT,
@@ -34,12 +38,8 @@ from quorate.node.crdt.changes import (
     only_if_unchanged,
     string_with_type,
 )
-from quorate.node.crdt.elements import COUNTER, HYPERLOGLOG, LIST, SORTED_SET, STREAM, score_of, value_of, values
-from quorate.node.crdt.sorted_sets import SortedSet
-from quorate.node.pages.members import Members
-from quorate.node.requests import PutRequest
-from quorate.node.store import KeysRequest
-from quorate.storage.element_types import ElementValue
+from quorate.values.elements.elements import COUNTER, HYPERLOGLOG, LIST, SORTED_SET, STREAM, score_of, value_of, values
+from quorate.values.requests import PutRequest
 
 _SEARCHED_ROWS_MAX: Final = 2_000
 

@@ -12,11 +12,11 @@ from typing import Final
 from quorate.base.keyspace import bucket_name
 from quorate.data.keys import Key
 from quorate.dynamo.requests import PutResult
-from quorate.node.crdt import changes as actions
-from quorate.node.crdt.elements import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM
-from quorate.node.notifications.protocol import Event, Notifications
-from quorate.node.requests import PutRequest
-from quorate.node.store import ExpiryRequest, ExpiryResult
+from quorate.interface.notifications.protocol import Event, Notifications
+from quorate.interface.store import ExpiryRequest, ExpiryResult
+from quorate.values.elements import changes as actions
+from quorate.values.elements.elements import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM
+from quorate.values.requests import PutRequest
 
 STRING: Final = b"$"
 DELETED: Final = b"del"

@@ -18,19 +18,10 @@ from quorate.data.indexes import FIRST_READS, read_listed, value_to_send
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
 from quorate.dynamo.requests import GetResult
-from quorate.node.indexes import feed_protocol
-from quorate.node.indexes.declarations import feed_in
-from quorate.node.indexes.feed_protocol import (
-    NO_FEED,
-    NOW,
-    POLL_MS,
-    START_AGAIN,
-    WAIT_MS_MAX,
-    Cursor,
-    FeedList,
-    FeedRequest,
-)
-from quorate.node.store import Store
+from quorate.interface import feeds as feed_protocol
+from quorate.interface.feeds import NO_FEED, NOW, POLL_MS, START_AGAIN, WAIT_MS_MAX, Cursor, FeedList, FeedRequest
+from quorate.interface.store import Store
+from quorate.values.indexes.declarations import feed_in
 
 REPLACED: Final = f"the bucket was deleted or replaced, or the cursor is from another feed. {START_AGAIN}"
 

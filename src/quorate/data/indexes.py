@@ -25,10 +25,10 @@ from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
 from quorate.data.typed import typed_reads
 from quorate.dynamo.requests import GetResult
-from quorate.node.indexes.declarations import Index, named
-from quorate.node.indexes.queries import TERM_BYTES_MAX, EntriesPage, EntriesRequest, IndexRange
-from quorate.node.indexes.terms import TEXT_BYTES_MAX, shown_terms, term_of
-from quorate.node.store import KeysPage, Store
+from quorate.interface.index_queries import TERM_BYTES_MAX, EntriesPage, EntriesRequest, IndexRange
+from quorate.interface.store import KeysPage, Store
+from quorate.values.indexes.declarations import Index, named
+from quorate.values.indexes.terms import TEXT_BYTES_MAX, shown_terms, term_of
 
 OTHER_QUERY: Final = (
     "the cursor is not from this query, or the bucket or its index was replaced. Start again without a cursor"

@@ -14,8 +14,8 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import ALL_BUCKETS, DEFAULT_BUCKET, canonical_name, split_name
 from quorate.base.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX
 from quorate.data.glob import compile_glob, literal_prefix, matches
-from quorate.node.store import KeysPage, KeysRequest
-from quorate.node.users.users import Account, covers
+from quorate.interface.store import KeysPage, KeysRequest
+from quorate.metadata.users import Account, covers
 
 _PATTERN_BYTES_MAX: Final = BUCKET_NAME_BYTES_MAX + 1 + KEY_BYTES_MAX
 _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"

@@ -11,8 +11,8 @@ from quorate.base.limits import ELEMENT_NAME_BYTES_MAX
 from quorate.data.failures import CHANGING_KIND, NOT_SERVING, Failed
 from quorate.dynamo.ring.buckets import is_read_only, needs_serialised
 from quorate.dynamo.versions.record import Context
-from quorate.node.crdt.changes import ALWAYS, IF_UNCHANGED
-from quorate.node.store import KeyStore, Store
+from quorate.interface.store import KeyStore, Store
+from quorate.values.elements.changes import ALWAYS, IF_UNCHANGED
 
 Key = tuple[bytes, bytes]
 """A bucket and a key within it."""

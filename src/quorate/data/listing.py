@@ -19,7 +19,7 @@ from quorate.data.key_patterns import KeyPattern
 from quorate.data.session import Failed, Session
 from quorate.data.tables import protection
 from quorate.data.types import generic
-from quorate.node.requests import PutRequest
+from quorate.values.requests import PutRequest
 
 Drop = Callable[[list[bytes]], Awaitable[bool]]
 """Deletes whole buckets. Returns False, without deleting any, if that is not possible now."""

@@ -25,13 +25,13 @@ from quorate.data.keys import Key, require_lasting_kind, require_writable
 from quorate.data.session import Failed, Operation, Session, checked
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.dynamo.requests import GetResult, PutResult
-from quorate.node.crdt import seen
-from quorate.node.crdt.changes import LOCK_SOURCE, LOCK_TARGET, RELEASE, REMOVE_SEEN, WITHDRAW, Change
-from quorate.node.crdt.elements import COUNTER
-from quorate.node.expiry.fields import assignments
-from quorate.node.pages.adoption import Adoption
-from quorate.node.requests import PutRequest
 from quorate.storage.element_types import Elements
+from quorate.values.crdt import seen
+from quorate.values.elements.changes import LOCK_SOURCE, LOCK_TARGET, RELEASE, REMOVE_SEEN, WITHDRAW, Change
+from quorate.values.elements.elements import COUNTER
+from quorate.values.expiry.fields import assignments
+from quorate.values.pages.adoption import Adoption
+from quorate.values.requests import PutRequest
 
 T = TypeVar("T")
 

@@ -19,11 +19,17 @@ from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_BYTES_MAX, E
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session, checked
 from quorate.dynamo.requests import Collection, GetResult
-from quorate.node.pages.layout import paged_in, roots_of
-from quorate.node.pages.members import ONE_VALUE_BYTES_MAX, TOO_LARGE_FOR_ONE_VALUE, TOO_MUCH, Members, PagedMembers
-from quorate.node.pages.missing import PagesMissing
-from quorate.node.store import KeyStore
+from quorate.interface.store import KeyStore
 from quorate.storage.element_types import Element, Elements
+from quorate.values.collections.members import (
+    ONE_VALUE_BYTES_MAX,
+    TOO_LARGE_FOR_ONE_VALUE,
+    TOO_MUCH,
+    Members,
+    PagedMembers,
+)
+from quorate.values.pages.layout import paged_in, roots_of
+from quorate.values.pages.missing import PagesMissing
 
 T = TypeVar("T")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import Enum, auto
 
 from quorate.base.errors import Forbidden
-from quorate.node.users.users import Account
+from quorate.metadata.users import Account
 
 _BUCKET_BYTES_SHOWN = 128
 

@@ -39,14 +39,14 @@ from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends
-from quorate.node.crdt.changes import DROP_EXPIRED, REMOVE, Change, adds_data, sets_field_ttls, writes_stream
-from quorate.node.crdt.elements import HASH
-from quorate.node.indexes.feed_protocol import FeedRequest
-from quorate.node.indexes.queries import EntriesRequest
-from quorate.node.notifications.protocol import SUBSCRIBES
-from quorate.node.requests import PutRequest
-from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore, MovedCopy
-from quorate.node.users.users import EVERYTHING, Account
+from quorate.interface.feeds import FeedRequest
+from quorate.interface.index_queries import EntriesRequest
+from quorate.interface.notifications.protocol import SUBSCRIBES
+from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore, MovedCopy
+from quorate.metadata.users import EVERYTHING, Account
+from quorate.values.elements.changes import DROP_EXPIRED, REMOVE, Change, adds_data, sets_field_ttls, writes_stream
+from quorate.values.elements.elements import HASH
+from quorate.values.requests import PutRequest
 
 T = TypeVar("T")
 R = TypeVar("R", PutRequest, ExpiryRequest, KeysRequest, EntriesRequest, FeedRequest)

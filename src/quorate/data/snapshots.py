@@ -15,11 +15,11 @@ from quorate.data.typed import typed_parts, typed_reads
 from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.versions.record import Elements, Sibling
-from quorate.node.pages.members import Members
-from quorate.node.pages.missing import PagesMissing
-from quorate.node.pages.page_set import PageSet
-from quorate.node.store import KeyStore
-from quorate.node.transactions.snapshots import Entry, Place, Snapshot
+from quorate.interface.snapshots import Entry, Place, Snapshot
+from quorate.interface.store import KeyStore
+from quorate.values.collections.members import Members
+from quorate.values.pages.missing import PagesMissing
+from quorate.values.pages.page_set import PageSet
 
 Row = tuple[bytes, list[Sibling]]
 """A key and its values. The list is empty for a collection that must be read in parts."""

@@ -13,7 +13,7 @@ from quorate.data.keys import Key
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.dotted_version_vectors import own_expiry_ms
 from quorate.dynamo.versions.record import Context, Sibling
-from quorate.node.requests import PutRequest
+from quorate.values.requests import PutRequest
 
 NEVER: Final = 0
 BUCKET: Final = -1

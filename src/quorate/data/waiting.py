@@ -13,8 +13,8 @@ from quorate.base.limits import WATCH_RENEWAL_MS
 from quorate.base.ports import Scheduler
 from quorate.data.keys import Key
 from quorate.dynamo.versions.record_types import Context
-from quorate.node.store import KeyStore
-from quorate.node.transactions.protocol import Watch
+from quorate.interface.store import KeyStore
+from quorate.values.transactions.protocol import Watch
 
 POLL_MS: Final = 100
 _UNDECIDED_MS: Final = 20

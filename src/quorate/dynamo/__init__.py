@@ -8,7 +8,7 @@
 | §4.5 execution of get and put, §4.6 sloppy quorums | `quorum` |
 | §4.6 hinted handoff | `store.hints`, `handoff` |
 | §4.7 replica synchronisation with Merkle trees, §4.9 bootstrap | `store.merkle`, `store.bootstrap`, `repair` |
-| §4.8 membership and failure detection | `gossip`, which spreads ring changes; `node.membership` decides them |
+| §4.8 membership and failure detection | `gossip`, which spreads ring changes; `metadata.paxos` decides them |
 | §4.8.2 seed nodes | `server.cluster`, outside this package: the addresses in `--peers` and `--join` act as seeds |
 | §5 local persistence | `store` |
 | §6.5 admission control | `load` |

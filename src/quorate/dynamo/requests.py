@@ -56,7 +56,7 @@ class PlainPutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A hash, set, sorted set, list or stream in the result of a get (`node.crdt`). Not in the paper."""
+    """A hash, set, sorted set, list or stream in the result of a get (`values.crdt`). Not in the paper."""
 
     elements: Elements
     """The live elements. There is at least one, and all have the same type."""
@@ -69,9 +69,10 @@ class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
     hidden_before: Count = 0
     """For a large collection stored in pages: elements written before this hybrid logical time have expired."""
     marks: Annotated[tuple[ObservedReset, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
-    """For a large collection stored in pages: how much to subtract from counters that were reset (`node.crdt.sums`)."""
+    """For a large collection stored in pages: how much to subtract from counters that were reset
+    (`values.crdt.sums`)."""
     fields_expired_ms: Count = 0
-    """The time of the read, if the stored hash had expired fields then (`node.expiry.fields`). Otherwise 0."""
+    """The time of the read, if the stored hash had expired fields then (`values.expiry.fields`). Otherwise 0."""
 
     @property
     def is_paged(self) -> bool:

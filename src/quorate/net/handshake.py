@@ -7,7 +7,7 @@
       verifies it                      ←      Welcome (HMAC of the transcript)
 
 Either side may send a `Refusal` instead, and close. Proof and Welcome also carry an opaque *greeting*, which the node
-may reject (`node.peers.incarnations`).
+may reject (`node.admin.peers.incarnations`).
 
 Besides known members, two kinds of peer are admitted:
 
@@ -15,7 +15,7 @@ Besides known members, two kinds of peer are admitted:
 - A *newcomer* has a higher number than any that this node knows. Numbers only grow, so it belongs to a newer ring.
 
 Two members prove the membership key. If either side is a candidate, both prove the cluster secret instead, so that
-secret only allows asking to join (`node.membership.secrets`). During a rotation, the dialer proves both the old and the
+secret only allows asking to join (`metadata.secrets`). During a rotation, the dialer proves both the old and the
 new key, and the acceptor answers with one that it knows.
 
 Each HMAC-SHA256 covers the prover's role, the exact bytes of both hellos, and the acceptor's TLS certificate (as in RFC
@@ -76,7 +76,7 @@ class RefusalCode(StrEnum):
     DISPLACED = "displaced by a later start"
     """The refused peer has been superseded: a newer process with the same identity is connected."""
     STORE = "store refused"
-    """The peer's greeting shows that a data directory was restored or copied (`node.peers.incarnations`)."""
+    """The peer's greeting shows that a data directory was restored or copied (`node.admin.peers.incarnations`)."""
 
 
 _PROVEN: Final = (RefusalCode.REMOVED, RefusalCode.RUNNING, RefusalCode.DISPLACED)

@@ -51,7 +51,7 @@ class Status(IntEnum):
     WANTS_WHOLE = 10
     """The write was sent as a delta, but the replica lacks the record that it applies to. Send the whole record."""
     OUTBID = 11
-    """The replica has promised a higher Paxos ballot for this key (`node.consensus`)."""
+    """The replica has promised a higher Paxos ballot for this key (`values.registers`)."""
     ANSWERED = 12
     """The write is stored. This replica had forwarded the client's request, and has itself replied to the client."""
 

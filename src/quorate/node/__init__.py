@@ -1,13 +1,12 @@
-"""A full node: the Dynamo paper's node (`dynamo/`), plus one subfolder for each further feature.
+"""A running node: how nodes work together to serve requests and to look after their data.
 
-Read `router` first, which chooses how each request is served, and then `node`, which assembles the parts.
+Read `router` first, which chooses how each request is served, and then `node`, which assembles the parts. Each row may
+use the rows below it. The three subjects that share a row do not use each other.
 
-- `context` holds the parts of the node that every feature may use. A feature registers its own message handlers.
-- `path` is the coordinator's side of a request, and `replica` the side of the nodes that store the key.
-- `store` is the interface that the front ends call, whereas `storage` is what the node keeps on disk.
+    admin                            operators' commands and reports
+    upkeep                           repair, and removal of what is no longer needed
+    available, consistent, queries   always-writable buckets; `conflicts=none`; indexes and listings
+    common                           the parts of a node that all five subjects use
 
-Clocks, sockets, disks and randomness come only through `base.ports`, so the simulator runs this code unchanged. Each
-folder lists its *pure* modules: they need no running node, and only they may be imported from outside a node.
-
-Pure modules: `messages`, `requests`, `store`.
+Clocks, sockets, disks and randomness come only through `base.ports`, so the simulator runs this code unchanged.
 """

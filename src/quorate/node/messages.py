@@ -9,27 +9,27 @@ from quorate.dynamo.gossip import messages as gossip
 from quorate.dynamo.quorum import batch_messages as batches
 from quorate.dynamo.quorum import messages as quorum
 from quorate.dynamo.repair import messages as repair
+from quorate.interface.notifications import messages as notifications
+from quorate.metadata import messages as membership
+from quorate.metadata.paxos import protocol as ring_paxos
 from quorate.net.codec import Codec
-from quorate.node import requests
-from quorate.node.buckets import messages as buckets
-from quorate.node.consensus import messages as consensus
-from quorate.node.crdt import messages as crdt
-from quorate.node.expiry import messages as expiry
-from quorate.node.groups import messages as groups
-from quorate.node.indexes import messages as indexes
-from quorate.node.leases import messages as leases
-from quorate.node.listing import messages as listing
-from quorate.node.membership import messages as membership
-from quorate.node.membership.paxos import protocol as ring_paxos
-from quorate.node.notifications import messages as notifications
-from quorate.node.pages import messages as pages
-from quorate.node.peers import messages as peers
-from quorate.node.regions import messages as regions
-from quorate.node.reports import messages as reports
-from quorate.node.restore import messages as restore
-from quorate.node.retries import messages as retries
-from quorate.node.tombstones import messages as tombstones
-from quorate.node.transactions import messages as transactions
+from quorate.node.admin.reports import messages as reports
+from quorate.node.available.expiry import messages as expiry
+from quorate.node.available.leases import messages as leases
+from quorate.node.common.buckets import messages as buckets
+from quorate.node.common.introductions import messages as peers
+from quorate.node.common.parts import messages as regions
+from quorate.node.consistent import messages as consensus
+from quorate.node.consistent.transactions import messages as transactions
+from quorate.node.queries.indexes import messages as indexes
+from quorate.node.queries.listing import messages as listing
+from quorate.node.upkeep.restore import messages as restore
+from quorate.replica.pages import messages as pages
+from quorate.replica.registers import messages as groups
+from quorate.replica.retries import messages as retries
+from quorate.replica.tombstones import messages as tombstones
+from quorate.values import requests
+from quorate.values.crdt import messages as crdt
 
 CODEC: Final = Codec(
     gossip,

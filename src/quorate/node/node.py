@@ -31,68 +31,68 @@ from quorate.dynamo.ring.transition import StagedRing
 from quorate.dynamo.store.bootstrap import Bootstrap
 from quorate.dynamo.store.trees import Trees
 from quorate.dynamo.versions.record_types import Record
+from quorate.interface.store import Admin, ExpiryRequest, HistoryBounds
+from quorate.metadata.current_ring import CurrentRing
+from quorate.metadata.paxos.protocol import RingValue
 from quorate.net.dispatch import Handler
 from quorate.net.messages import PeerMessage
 from quorate.net.waits import run
-from quorate.node.buckets.dropped_buckets import DroppedBuckets
-from quorate.node.buckets.vacant_buckets import VacantBuckets
-from quorate.node.consensus.votes import RegisterVotes
-from quorate.node.crdt import open_puts
-from quorate.node.crdt.messages import ReadAfterPuts
-from quorate.node.crdt.put import Forwarder
-from quorate.node.disk_space import DiskWatch
-from quorate.node.expiry.forward import serve_forwarded
-from quorate.node.expiry.messages import ForwardExpiry
-from quorate.node.indexes.service import IndexService
-from quorate.node.listing.live_listing import list_page
-from quorate.node.listing.messages import Scan, ScanReply
-from quorate.node.listing.scanner import Scanner
-from quorate.node.membership.current_ring import CurrentRing
-from quorate.node.membership.paxos.confirmation import confirm_ring
-from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.membership.service import RingService
-from quorate.node.notifications.service import NotificationService
-from quorate.node.pages.page_set import PageSet
-from quorate.node.pages.replica.collector import PageCollector
-from quorate.node.pages.replica.transfer import PageTransfer
-from quorate.node.peers.introductions import Introductions
-from quorate.node.peers.known_incarnations import Incarnations
-from quorate.node.peers.messages import Introduction, IntroductionReply, StoreState
-from quorate.node.peers.newcomers import Newcomers
-from quorate.node.peers.peers import NodePeers
-from quorate.node.peers.publishing import Publishing
-from quorate.node.peers.stopping import OrderlyStop
-from quorate.node.regions.messages import FarWrite
-from quorate.node.regions.moved_copies import begin_move
-from quorate.node.repair.anti_entropy import NodeAntiEntropy
-from quorate.node.repair.handoff import NodeHandoff
-from quorate.node.repair.saved_trees import start_trees, stop_trees
-from quorate.node.replica import ExtendedReplica
-from quorate.node.reports.bucket_census import BucketCensus
-from quorate.node.reports.inspection import Inspection
-from quorate.node.reports.key_count import KeyCount
-from quorate.node.reports.readiness import Readiness
-from quorate.node.reports.repair_on_demand import Repair
-from quorate.node.reports.staleness.service import Staleness
-from quorate.node.requests import ForwardPut, PutRequest
-from quorate.node.restore.restoring import Restoring
+from quorate.node.admin.peers.known_incarnations import Incarnations
+from quorate.node.admin.peers.newcomers import Newcomers
+from quorate.node.admin.peers.publishing import Publishing
+from quorate.node.admin.peers.stopping import OrderlyStop
+from quorate.node.admin.reports.bucket_census import BucketCensus
+from quorate.node.admin.reports.inspection import Inspection
+from quorate.node.admin.reports.key_count import KeyCount
+from quorate.node.admin.reports.readiness import Readiness
+from quorate.node.admin.reports.staleness.service import Staleness
+from quorate.node.admin.service import RingService
+from quorate.node.available.expiry.forward import serve_forwarded
+from quorate.node.available.expiry.messages import ForwardExpiry
+from quorate.node.available.merging import open_puts
+from quorate.node.available.merging.put import Forwarder
+from quorate.node.available.moved_copies import begin_move
+from quorate.node.available.replica import ExtendedReplica
+from quorate.node.common.introductions.introductions import Introductions
+from quorate.node.common.introductions.messages import Introduction, IntroductionReply, StoreState
+from quorate.node.common.pages.transfer import PageTransfer
+from quorate.node.common.parts.messages import FarWrite
+from quorate.node.common.parts.peers import NodePeers
+from quorate.node.common.ring.confirmation import confirm_ring
+from quorate.node.consistent.transactions.backup_pause import BackupPause
+from quorate.node.consistent.transactions.committer import Committer
+from quorate.node.consistent.transactions.recovery import Recovery
+from quorate.node.consistent.transactions.snapshot_service import SnapshotService
+from quorate.node.consistent.votes import RegisterVotes
+from quorate.node.queries.indexes.service import IndexService
+from quorate.node.queries.listing.live_listing import list_page
+from quorate.node.queries.listing.messages import Scan, ScanReply
+from quorate.node.queries.listing.scanner import Scanner
+from quorate.node.queries.notifications.service import NotificationService
 from quorate.node.router import Router
-from quorate.node.storage import NodeStorage
-from quorate.node.store import Admin, ExpiryRequest, HistoryBounds
-from quorate.node.tombstones.collector import TombstoneCollector
-from quorate.node.tombstones.held_keys import HeldKeys
-from quorate.node.tombstones.missed_collections import MissedCollections
-from quorate.node.tombstones.sweep import Sweep
-from quorate.node.transactions.backup_pause import BackupPause
-from quorate.node.transactions.committer import Committer
-from quorate.node.transactions.recovery import Recovery
-from quorate.node.transactions.snapshot_service import SnapshotService
+from quorate.node.upkeep.buckets.dropped_buckets import DroppedBuckets
+from quorate.node.upkeep.buckets.vacant_buckets import VacantBuckets
+from quorate.node.upkeep.page_collector import PageCollector
+from quorate.node.upkeep.repair.anti_entropy import NodeAntiEntropy
+from quorate.node.upkeep.repair.handoff import NodeHandoff
+from quorate.node.upkeep.repair.on_demand import Repair
+from quorate.node.upkeep.restore.restoring import Restoring
+from quorate.node.upkeep.tombstones.collector import TombstoneCollector
+from quorate.node.upkeep.tombstones.held_keys import HeldKeys
+from quorate.node.upkeep.tombstones.missed_collections import MissedCollections
+from quorate.node.upkeep.tombstones.sweep import Sweep
+from quorate.replica.disk_space import DiskWatch
+from quorate.replica.saved_trees import start_trees, stop_trees
+from quorate.replica.storage import NodeStorage
+from quorate.values.crdt.messages import ReadAfterPuts
+from quorate.values.pages.page_set import PageSet
+from quorate.values.requests import ForwardPut, PutRequest
 
 log = logging.getLogger(__name__)
 
 
 class Node:
-    """A member of the cluster. Implements `node.store.Store` and `base.ports.PeerHandler`."""
+    """A member of the cluster. Implements `interface.store.Store` and `base.ports.PeerHandler`."""
 
     def __init__(
         self,

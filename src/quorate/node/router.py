@@ -4,15 +4,15 @@ A bucket is either always writable, as in the Dynamo paper, or has `conflicts=no
 
 | path | serves | module |
 |---|---|---|
-| plain | whole values in always-writable buckets, and all gets there | `node.plain.path` |
-| merging | writes of counters and collections in always-writable buckets | `node.crdt.path` |
-| consensus | everything in `conflicts=none` buckets (`bucket.serialised`) | `node.groups.path` |
+| plain | whole values in always-writable buckets, and all gets there | `node.available.plain.path` |
+| merging | writes of counters and collections in always-writable buckets | `node.available.merging.path` |
+| consensus | everything in `conflicts=none` buckets (`bucket.serialised`) | `node.consistent.groups.path` |
 
 Each path extends the paper's coordinator, `dynamo.quorum.coordinator`. A change of a TTL becomes a put under
-`conflicts=none`, and otherwise runs in `node.expiry.operation`.
+`conflicts=none`, and otherwise runs in `node.available.expiry.operation`.
 
 Deleting or replacing a bucket starts a new *bucket epoch*, whose keys are stored under another name. So the router
-first rewrites the request to use the name of the bucket's current epoch (`node.buckets.live_buckets`).
+first rewrites the request to use the name of the bucket's current epoch (`node.common.buckets.live_buckets`).
 """
 
 from __future__ import annotations
@@ -32,23 +32,23 @@ from quorate.dynamo.requests import GetReply, GetRequest, PutReply
 from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.store.bootstrap import Bootstrap
-from quorate.node.buckets.live_buckets import LiveBuckets
-from quorate.node.buckets.lone_writes import LoneWrites
-from quorate.node.consensus.path import change_register_expiry
-from quorate.node.context import NodeContext
-from quorate.node.crdt.key_queues import KeyQueues, WaitingRequest
-from quorate.node.crdt.path import MergingPath
-from quorate.node.expiry.operation import ExpiryOperation, ExpiryReply
-from quorate.node.groups.path import GroupPath
-from quorate.node.leases.service import Leases
-from quorate.node.membership.current_ring import CurrentRing
-from quorate.node.membership.view import NodeView
-from quorate.node.peers.peers import NodePeers
-from quorate.node.plain.path import PlainPath
-from quorate.node.plain.replacing import PlainPut
-from quorate.node.requests import PutRequest
-from quorate.node.storage import NodeStorage
-from quorate.node.store import ExpiryRequest
+from quorate.interface.store import ExpiryRequest
+from quorate.metadata.current_ring import CurrentRing
+from quorate.metadata.view import NodeView
+from quorate.node.available.expiry.operation import ExpiryOperation, ExpiryReply
+from quorate.node.available.leases.service import Leases
+from quorate.node.available.merging.path import MergingPath
+from quorate.node.available.plain.path import PlainPath
+from quorate.node.available.plain.replacing import PlainPut
+from quorate.node.common.buckets.live_buckets import LiveBuckets
+from quorate.node.common.buckets.lone_writes import LoneWrites
+from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.key_queues import KeyQueues, WaitingRequest
+from quorate.node.common.parts.peers import NodePeers
+from quorate.node.consistent.groups.path import GroupPath
+from quorate.node.consistent.path import change_register_expiry
+from quorate.replica.storage import NodeStorage
+from quorate.values.requests import PutRequest
 
 
 class Router(NodeContext):

@@ -33,8 +33,8 @@ from quorate.base.errors import PeerError, StartupError
 from quorate.base.limits import MIB
 from quorate.base.options import NodeOptions
 from quorate.compat.startup.upgrading import check_newcomer, check_upgrade, needs_upgrade
+from quorate.metadata.workers import worker_name
 from quorate.net.address import join_address, split_address
-from quorate.node.membership.workers import worker_name
 from quorate.server.addresses import is_loopback
 from quorate.server.cluster.identity import NAME_DEFAULT, addresses_of_new, given_cluster, identify, refuse_retired
 from quorate.server.cluster.joining import prepare

@@ -54,9 +54,9 @@ from quorate.base.options import NodeOptions
 from quorate.base.ports import Clock, Engine
 from quorate.compat.startup.upgrading import upgrade_directory
 from quorate.dashboard.assets import load_assets
+from quorate.metadata.contents import of_value, read_ring
+from quorate.metadata.plans.losses import listed
 from quorate.net.handshake import Identity as PeerIdentity
-from quorate.node.membership.metadata import of_value, read_ring
-from quorate.node.membership.plans.losses import listed
 from quorate.node.messages import CODEC
 from quorate.node.node import Node
 from quorate.server.backups.service import BackupService

@@ -1,4 +1,4 @@
-"""The stored form of collections and counters. The logic is in `node.crdt` and `node.pages`.
+"""The stored form of collections and counters. The logic is in `values.crdt` and `values.pages`.
 
 An *element* is one member or field. Each *actor* (a writing node) numbers its writes to a key; that number is the field
 `counter`. A Redis counter is stored as one *shard* per actor, which holds that actor's increments.
@@ -23,13 +23,13 @@ from quorate.base.ranges import COUNT_MAX, Amount, Body, Count
 _Actor = Annotated[int, Meta(ge=1)]
 _Counter = Annotated[int, Meta(ge=1, le=COUNT_MAX)]
 ElementName = Annotated[bytes, Meta(max_length=1 + ELEMENT_NAME_BYTES_MAX)]
-"""One byte for the type of the collection, followed by the name of the member or field (`node.crdt.elements`)."""
+"""One byte for the type of the collection, followed by the name of the member or field (`values.elements.elements`)."""
 ElementValue = Body | Amount | None
 """What a client can write into an element."""
 
 
 class Sum(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
-    """A counter shard: what one actor has added to an element since it last saw a reset (`node.crdt.sums`)."""
+    """A counter shard: what one actor has added to an element since it last saw a reset (`values.crdt.sums`)."""
 
     run: Count
     """Identifies the shard: the `counter` of its first increment. A shard stored as a plain number has run 0."""
@@ -53,7 +53,7 @@ class ObservedReset(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 class Expiry(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
     """One lifetime of a collection or counter, from creation to expiry. A write after expiry begins a new one.
 
-    Under the name of a hash field, it is that field's TTL (`node.expiry.fields`).
+    Under the name of a hash field, it is that field's TTL (`values.expiry.fields`).
     """
 
     since: Count
@@ -74,7 +74,7 @@ class Paged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
 
     root: PageId
     order: Annotated[bytes, Meta(max_length=40)]
-    """The root of a sorted set's second tree, which is ordered by score. For a hash, see `node.expiry.fields`."""
+    """The root of a sorted set's second tree, which is ordered by score. For a hash, see `values.expiry.fields`."""
     count: Count
     """The number of members."""
     size_bytes: Count
@@ -103,8 +103,8 @@ class SumWithReset(Sum, frozen=True, tag=5):
 
 
 class ResetTree(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=6):
-    """The observed resets for a whole large collection, in compact form (`node.pages.reset_trees`). It stands for one
-    `ObservedReset` for each shard in `tree` that the version vector `seen` covers."""
+    """The observed resets for a whole large collection, in compact form (`values.collections.reset_trees`). It stands
+    for one `ObservedReset` for each shard in `tree` that the version vector `seen` covers."""
 
     tree: Paged
     seen: Annotated[tuple[tuple[_Actor, _Counter], ...], Meta(max_length=1 << 20)]

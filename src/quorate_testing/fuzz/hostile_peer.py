@@ -21,7 +21,7 @@ from quorate.base.errors import PeerError
 from quorate.dynamo.requests import GetRequest
 from quorate.net.messages import PeerMessage
 from quorate.node.messages import CODEC
-from quorate.node.requests import PutRequest
+from quorate.values.requests import PutRequest
 from quorate_testing.fuzz.faults import Faults
 from quorate_testing.fuzz.peer_values import BELIEVED, PeerValues
 from quorate_testing.fuzz.typed_values import TypedValues

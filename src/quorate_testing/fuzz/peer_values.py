@@ -12,8 +12,8 @@ import msgspec
 from quorate.base.errors import PeerError
 from quorate.base.ports import Space
 from quorate.dynamo.versions.actor import make_actor
-from quorate.node.membership.metadata import of_value, to_value
-from quorate.node.membership.paxos.protocol import RingValue
+from quorate.metadata.contents import of_value, to_value
+from quorate.metadata.paxos.protocol import RingValue
 from quorate.storage.envelope import digest_of
 from quorate_testing.fuzz.typed_values import NOTHING
 from quorate_testing.fuzz.world import World

@@ -15,13 +15,13 @@ from quorate.base.options import NodeOptions
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketTable, copies_for
 from quorate.dynamo.ring.transition import staged
-from quorate.node.membership.create import create_ring
-from quorate.node.membership.metadata import ClusterMetadata, to_value
+from quorate.interface.reports.activity import NodeHistory
+from quorate.interface.reports.command_log import CommandLog
+from quorate.metadata.contents import ClusterMetadata, to_value
+from quorate.metadata.placement.create import create_ring
+from quorate.node.admin.reports.activity_survey import ActivityReports
 from quorate.node.node import Node
-from quorate.node.reports.activity import NodeHistory
-from quorate.node.reports.activity_survey import ActivityReports
-from quorate.node.reports.command_log import CommandLog
-from quorate.node.requests import PutRequest
+from quorate.values.requests import PutRequest
 from quorate_testing.fuzz.faults import Faults
 from quorate_testing.sim.clocks import MachineClock
 from quorate_testing.sim.disk import Disk

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 
 from quorate.dynamo.versions.record import VersionVector
-from quorate.node.membership.messages import Candidacy
-from quorate.node.membership.regions import members_by_region
+from quorate.interface.store import MembershipChange
+from quorate.metadata.messages import Candidacy
+from quorate.metadata.placement.regions import members_by_region
 from quorate.node.node import Node
-from quorate.node.store import MembershipChange
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.layout import REGIONS, Layout, make_member
 from quorate_testing.sim.random_streams import SeededRng

@@ -11,7 +11,7 @@ machine starts when a decided ring contains it, in time or late.
 What he may do is bounded by what the store promises. A member leaves only while every acknowledged write would survive
 without its disk, and from then on no fault may rely on that: it may be out of reach for as long as the plan takes, and
 nobody waits for it. Not promised, and not judged: writes and reads with less than the bucket's w and r, of which a
-plan's stages know nothing (`node.membership.plans.advance`).
+plan's stages know nothing (`metadata.plans.advance`).
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ from quorate.base.members import Member
 from quorate.base.ports import Space
 from quorate.dynamo.ring.transition import StagedRing, Transition
 from quorate.dynamo.store.hint import split_hint_key
+from quorate.interface.store import Admin, MembershipChange, Remedy
+from quorate.metadata.contents import voters
 from quorate.net.messages import PeerMessage
-from quorate.node.membership.metadata import voters
 from quorate.node.node import Node
-from quorate.node.store import Admin, MembershipChange, Remedy
 from quorate_testing.sim.candidates import Candidates, region_plan
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.faults.kinds import MEMBERSHIP, PROPERTIES

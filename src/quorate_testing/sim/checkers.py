@@ -27,8 +27,8 @@ from quorate.base.limits import CLOCK_SKEW_MAX_MS, ENDED_MAX, READ_OPERATIONS_MI
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import TOMBSTONE, Dot, Record, Sibling, VersionVector
 from quorate.dynamo.versions.version_vectors import end_of_block, join
-from quorate.node.retries.attempts import names_operation
-from quorate.node.versions.algebra import live_siblings
+from quorate.values.versions.algebra import live_siblings
+from quorate.values.versions.attempts import names_operation
 from quorate_testing.sim.graves import Graves
 from quorate_testing.sim.history import (
     FAILED,
@@ -96,7 +96,7 @@ def check_no_loss(
         # One event of a write stands for all, and who has replaced one has replaced them all.
         accounted = any(dot in standing or covers(replaced, dot) for dot in observer.dots_of(write))
         # A change of `conflicts` drops a tombstone beside a live sibling, also if it is then aborted
-        # (`node.buckets.conversion_rules.settled`). Check Z shows that what the delete has covered stays gone.
+        # (`values.conversion_rules.settled`). Check Z shows that what the delete has covered stays gone.
         accounted |= last_write_wins and not beatable and write.delete and write.context is not None
         for ack in write.acks if write.w >= w_min else []:
             dots = observer.acked_dots(write, ack.clock)

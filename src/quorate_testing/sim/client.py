@@ -18,9 +18,9 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
-from quorate.node.requests import PutRequest
-from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
-from quorate.node.versions.contexts import without_unread_strings
+from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
+from quorate.values.requests import PutRequest
+from quorate.values.versions.contexts import without_unread_strings
 from quorate_testing.sim.history import Ack, ListEntry, ReadEntry, Source, WriteEntry
 from quorate_testing.sim.random_streams import SeededRng
 

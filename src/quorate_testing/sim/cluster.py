@@ -22,11 +22,11 @@ from quorate.base.ports import Space
 from quorate.dynamo.ring.buckets import EACH, BucketProperties, BucketSettings, BucketTable
 from quorate.dynamo.ring.transition import StagedRing, staged
 from quorate.dynamo.versions.record import Context, VersionVector, decode_record
-from quorate.node.membership.metadata import ClusterMetadata, to_value
-from quorate.node.membership.paxos.ledger import Memory
-from quorate.node.membership.paxos.protocol import RingValue
+from quorate.metadata.contents import ClusterMetadata, to_value
+from quorate.metadata.paxos.ledger import Memory
+from quorate.metadata.paxos.protocol import RingValue
 from quorate.node.node import Node
-from quorate.node.pages.page_set import PageSet
+from quorate.values.pages.page_set import PageSet
 from quorate_testing.sim.clocks import MachineClock
 from quorate_testing.sim.copies import Copies
 from quorate_testing.sim.disk import Disk, Picture, SimEngine

@@ -31,8 +31,8 @@ from typing import Final, Literal
 from quorate.adapters.storage.memory import CopiedPin
 from quorate.base.errors import DamagedBlock, StorageError
 from quorate.base.ports import OpenReport, Space, Witness, WriteOperation
-from quorate.node.pages.page_log import LOGS, pages_in
-from quorate.node.pages.page_set import ID_BYTES, PAGES
+from quorate.values.pages.page_log import LOGS, pages_in
+from quorate.values.pages.page_set import ID_BYTES, PAGES
 from quorate_testing.sim.loop import Process, VirtualLoop
 from quorate_testing.sim.random_streams import SeededRng
 

@@ -19,11 +19,11 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Record
-from quorate.node.crdt.changes import ADD, ADDED, ASSIGN, CLEAR, REMOVE, Change
-from quorate.node.crdt.elements import COUNTER, HASH, SET, elements_of_type, values
-from quorate.node.requests import PutRequest
-from quorate.node.store import KeysRequest
-from quorate.node.versions.results import got
+from quorate.interface.store import KeysRequest
+from quorate.values.elements.changes import ADD, ADDED, ASSIGN, CLEAR, REMOVE, Change
+from quorate.values.elements.elements import COUNTER, HASH, SET, elements_of_type, values
+from quorate.values.plain.results import got
+from quorate.values.requests import PutRequest
 from quorate_testing.sim.history import History, Violation
 from quorate_testing.sim.pages import with_all_elements
 from quorate_testing.sim.random_streams import SeededRng

@@ -18,9 +18,9 @@ from quorate.base.keyspace import bucket_of_storage_key
 from quorate.dynamo.versions.dotted_version_vectors import winner
 from quorate.dynamo.versions.record import TOMBSTONE, Dot, Record, Sibling, VersionVector
 from quorate.dynamo.versions.version_vectors import descends, join
-from quorate.node.retries.attempts import name_of_operation
-from quorate.node.versions.algebra import live_siblings
-from quorate.node.versions.losers import is_loser, without_losers
+from quorate.values.versions.algebra import live_siblings
+from quorate.values.versions.attempts import name_of_operation
+from quorate.values.versions.losers import is_loser, without_losers
 from quorate_testing.sim.history import Violation, covers
 from quorate_testing.sim.register_client import BUCKET_REGISTERS
 

@@ -10,8 +10,8 @@ from quorate.base.errors import DamagedRecord
 from quorate.base.keyspace import bucket_of_storage_key
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import Record
-from quorate.node.pages.layout import unpaged
 from quorate.storage.envelope import unpack
+from quorate.values.pages.layout import unpaged
 from quorate_testing.sim import checkers
 from quorate_testing.sim.changes import Changes
 from quorate_testing.sim.changing_check import check_changing_buckets

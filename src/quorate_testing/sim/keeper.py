@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from quorate.dynamo.versions.record import EXPIRY_CHANGED, Record, Sibling
-from quorate.node.store import ExpiryRequest, ExpiryResult
+from quorate.interface.store import ExpiryRequest, ExpiryResult
 from quorate_testing.sim.history import History, LifetimeEntry, Violation
 from quorate_testing.sim.random_streams import SeededRng
 

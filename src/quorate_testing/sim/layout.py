@@ -8,7 +8,7 @@ import msgspec
 
 from quorate.base.members import Member
 from quorate.dynamo.ring.ring import Ring
-from quorate.node.membership.create import create_ring
+from quorate.metadata.placement.create import create_ring
 
 CLUSTER_ID = "5" * 32
 REGIONS: Final = ("eu", "us", "ap")

@@ -18,8 +18,8 @@ from quorate.dynamo.store.hint import Hint, split_hint_key, unpack_hint
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Dot, Record, Sibling, VersionVector, decode_record
 from quorate.dynamo.versions.version_vectors import join
-from quorate.node.retries.attempts import is_derived
 from quorate.storage.envelope import unpack
+from quorate.values.versions.attempts import is_derived
 from quorate_testing.sim.graves import Graves
 from quorate_testing.sim.history import Violation, WriteEntry, covers, same_event
 from quorate_testing.sim.record_invariants import check

@@ -10,10 +10,10 @@ from quorate.base.errors import DamagedRecord
 from quorate.base.options import NodeOptions
 from quorate.dynamo.requests import GetResult
 from quorate.node.node import Node
-from quorate.node.pages.layout import roots_in
-from quorate.node.pages.members import PagedMembers
-from quorate.node.pages.page_set import PageSet, Rows, children_in, rows_in
 from quorate.storage.envelope import unpack
+from quorate.values.collections.members import PagedMembers
+from quorate.values.pages.layout import roots_in
+from quorate.values.pages.page_set import PageSet, Rows, children_in, rows_in
 from quorate_testing.sim.disk import Disk
 
 _SMALL_FANOUT = 2

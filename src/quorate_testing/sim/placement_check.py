@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from quorate.dynamo.ring.buckets import copies_for
 from quorate.dynamo.ring.transition import StagedRing
-from quorate.node.membership.joint import JointPlacements
-from quorate.node.membership.metadata import ClusterMetadata
-from quorate.node.membership.plans.succession import hosts_of
-from quorate.node.membership.regions import members_by_region
+from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.placement.joint import JointPlacements
+from quorate.metadata.placement.regions import members_by_region
+from quorate.metadata.plans.succession import hosts_of
 from quorate_testing.sim.history import Violation
 
 

@@ -1,7 +1,7 @@
 """The check Q: whenever the ring moves on, the replicas that are read from now on hold what was acknowledged.
 
 A read meets a write in one replica at least, if R + W > N. Reads that fall into the short time in which a broken stage
-would show are rare, so the reason why they may succeed is checked itself (`node.membership.plans.advance`): when a ring
+would show are rare, so the reason why they may succeed is checked itself (`metadata.plans.advance`): when a ring
 is decided, each write that was acknowledged with W of homes is on W of those that it has read, whichever ring it was
 written by.
 

@@ -19,10 +19,10 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Context
-from quorate.node.crdt import changes
-from quorate.node.crdt.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED, Change
-from quorate.node.crdt.elements import COUNTER
-from quorate.node.requests import PutRequest
+from quorate.values.elements import changes
+from quorate.values.elements.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED, Change
+from quorate.values.elements.elements import COUNTER
+from quorate.values.requests import PutRequest
 from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Violation
 from quorate_testing.sim.random_streams import SeededRng
 from quorate_testing.sim.registers.history import (

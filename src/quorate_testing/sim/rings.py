@@ -18,10 +18,10 @@ from quorate.base.keyspace import bucket_of_storage_key
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import StagedRing, Transition
-from quorate.node.membership.joint import JointPlacement, JointPlacements
-from quorate.node.membership.metadata import ClusterMetadata, of_value
-from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.membership.regions import regions_of
+from quorate.metadata.contents import ClusterMetadata, of_value
+from quorate.metadata.paxos.protocol import RingValue
+from quorate.metadata.placement.joint import JointPlacement, JointPlacements
+from quorate.metadata.placement.regions import regions_of
 from quorate_testing.sim.history import Violation
 
 RECENT_US = 30_000_000

@@ -19,9 +19,9 @@ from quorate.base.keyspace import bucket_of_storage_key
 from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.versions.record import VersionVector
-from quorate.node.membership.regions import regions_of
-from quorate.node.regions.replication import FAR_TIMEOUT_MS
-from quorate.node.store import Admin
+from quorate.interface.store import Admin
+from quorate.metadata.placement.regions import regions_of
+from quorate.node.common.parts.cross_region import FAR_TIMEOUT_MS
 from quorate_testing.sim.availability import Availability
 from quorate_testing.sim.bucket_generations.run import BucketSimulation
 from quorate_testing.sim.changes import Changes

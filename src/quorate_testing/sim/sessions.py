@@ -25,7 +25,7 @@ Excuses of S-RYW and S-MR, as in `checkers.check_quorum_reads`: a copy may have 
 loss only what began later counts, and a read during which one happened says nothing), and what was collected need not
 be known. Dots that were read before they were synced may also go with a lost machine, which for them is a loss even
 where no acknowledged write can be. While the members change, only quorums of the bucket's r and w are promised to meet
-(`node.membership.plans.advance`): what stands on one replica need not have been handed over before the next ring is
+(`metadata.plans.advance`): what stands on one replica need not have been handed over before the next ring is
 read, so then even r=n makes no dot sure that nobody acknowledged.
 
 No guarantee follows for a put without a context: what it replaced is what its replicas held, which the session never

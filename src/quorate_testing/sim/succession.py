@@ -20,7 +20,7 @@ from math import inf
 from typing import Final
 
 from quorate.dynamo.versions.record import Dot, Record
-from quorate.node.retries.attempts import representatives
+from quorate.values.versions.attempts import representatives
 from quorate_testing.sim.history import History, Violation, WriteEntry
 from quorate_testing.sim.observer import Observer
 

@@ -21,7 +21,7 @@ from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.store.hint import split_hint_key
 from quorate.net.messages import PeerMessage
 from quorate.node.messages import CODEC
-from quorate.node.requests import PutRequest
+from quorate.values.requests import PutRequest
 from quorate_testing.sim.bucket_generations.run import BucketSimulation
 from quorate_testing.sim.mixed.run import MixedSimulation
 from quorate_testing.sim.mutants.registry import planted

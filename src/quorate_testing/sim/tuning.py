@@ -11,7 +11,7 @@ from typing import Final
 
 from quorate.base.failure import Failure
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.node.store import Admin
+from quorate.interface.store import Admin
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.faults.kinds import PROPERTIES
 from quorate_testing.sim.faults.schedule import Faults

@@ -18,10 +18,9 @@ from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Context, Sibling, VersionVector
+from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
 from quorate.net.messages import PeerMessage, Status
-from quorate.node.consensus.register_types import NO_BALLOT, Ballot
-from quorate.node.consensus.registers import decode_register
-from quorate.node.crdt.changes import (
+from quorate.values.elements.changes import (
     ADD,
     ASSIGN,
     ASSIGN_EXPIRING,
@@ -45,8 +44,9 @@ from quorate.node.crdt.changes import (
     WITHDRAW,
     Change,
 )
-from quorate.node.requests import PutRequest
-from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
+from quorate.values.registers.register_types import NO_BALLOT, Ballot
+from quorate.values.registers.registers import decode_register
+from quorate.values.requests import PutRequest
 
 FIELD_LENGTH_MAX = 60
 ID_DIGITS = 1_000_000

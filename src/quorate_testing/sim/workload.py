@@ -21,8 +21,8 @@ from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import Dot, VersionVector
 from quorate.dynamo.versions.version_vectors import join
-from quorate.node.requests import PutRequest
-from quorate.node.store import ExpiryRequest, KeysRequest
+from quorate.interface.store import ExpiryRequest, KeysRequest
+from quorate.values.requests import PutRequest
 from quorate_testing.sim.availability import Availability
 from quorate_testing.sim.client import Client, Request, Result
 from quorate_testing.sim.cluster import Cluster

@@ -19,9 +19,9 @@ from quorate.client.wire import commands
 from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Sibling
-from quorate.node.crdt.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
-from quorate.node.requests import PutRequest
-from quorate.node.versions.context_tokens import decode_context, encode_context
+from quorate.values.elements.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
+from quorate.values.requests import PutRequest
+from quorate.values.versions.context_tokens import decode_context, encode_context
 from quorate_testing.sim.random_streams import SeededRng, Streams
 from quorate_testing.sim.register_client import BUCKET_REGISTERS, TURNS_MS, RegisterClient, RegisterHistory
 from quorate_testing.trials.cluster import RealCluster, TrialError

@@ -27,8 +27,8 @@ from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import Command
 from quorate.dynamo.versions.record import VersionVector
-from quorate.node.versions.context_tokens import decode_context
-from quorate.node.versions.contexts import without_unread_strings
+from quorate.values.versions.context_tokens import decode_context
+from quorate.values.versions.contexts import without_unread_strings
 from quorate_testing.sim.history import Ack, Source, WriteEntry
 from quorate_testing.sim.random_streams import SeededRng, Streams
 from quorate_testing.trials.cluster import RealCluster, TrialError

@@ -16,10 +16,10 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.record import decode_record
-from quorate.node.membership.current_ring import LEDGER_KEY
-from quorate.node.requests import PutRequest
-from quorate.node.store import Admin, MembershipChange
+from quorate.interface.store import Admin, MembershipChange
+from quorate.metadata.current_ring import LEDGER_KEY
 from quorate.storage.envelope import unpack
+from quorate.values.requests import PutRequest
 from tests.guarantees.support.clusters import read_and_delete
 from tests.guarantees.support.links import HoldingCluster
 from tests.guarantees.support.traffic import SlowNetwork, Traffic

@@ -15,12 +15,12 @@ from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import StagedRing, staged
 from quorate.dynamo.ring.validation import check_ring
-from quorate.node.membership.create import create_ring
-from quorate.node.membership.current_ring import HESITATION_MS
-from quorate.node.membership.joint import JointPlacements
-from quorate.node.membership.plans.plan import Plan, plan_join, plan_leave, plan_replace, start
-from quorate.node.membership.plans.stages import next_stage
-from quorate.node.store import Admin, MembershipChange
+from quorate.interface.store import Admin, MembershipChange
+from quorate.metadata.current_ring import HESITATION_MS
+from quorate.metadata.placement.create import create_ring
+from quorate.metadata.placement.joint import JointPlacements
+from quorate.metadata.placement.stages import next_stage
+from quorate.metadata.plans.plan import Plan, plan_join, plan_leave, plan_replace, start
 from tests.guarantees.support.clusters import add_members, configure, read_and_delete
 from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, lose_hints
 from tests.unit.membership_cluster import KEYS, MembershipCluster

@@ -8,11 +8,11 @@ import pytest
 
 from quorate.base.limits import EXPIRED_STRINGS_MAX
 from quorate.dynamo.versions.record import Record
-from quorate.node.crdt.elements import expiry_elements
-from quorate.node.expiry import late_extensions
-from quorate.node.expiry.late_extensions import ALL_BOUNDARIES_MAX
-from quorate.node.versions.algebra import live_siblings
-from quorate.node.versions.write_rules import EXPIRED_KEPT_MS, SUPERSEDED_KEPT_MS
+from quorate.values.elements.elements import expiry_elements
+from quorate.values.expiry import late_extensions
+from quorate.values.expiry.late_extensions import ALL_BOUNDARIES_MAX
+from quorate.values.versions.algebra import live_siblings
+from quorate.values.versions.write_rules import EXPIRED_KEPT_MS, SUPERSEDED_KEPT_MS
 from tests.guarantees.support.clusters import record_at
 from tests.guarantees.support.commands import MEMBERS, always_writable, call_with_contexts
 from tests.guarantees.support.links import DELAY_MS, EU, US, Regions

@@ -11,9 +11,9 @@ from quorate.dynamo.handoff import DETOUR_INTERVAL_MS
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import staged
-from quorate.node.membership.create import create_ring
-from quorate.node.membership.current_ring import LEDGER_KEY
-from quorate.node.store import MembershipChange
+from quorate.interface.store import MembershipChange
+from quorate.metadata.current_ring import LEDGER_KEY
+from quorate.metadata.placement.create import create_ring
 from tests.unit.collecting import GRACE_HOURS
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import SmallCluster, founding, member

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from quorate.dynamo.quorum.messages import Write
-from quorate.node.consensus.registers import register_of_peer
-from quorate.node.plain.get import result_of
-from quorate.node.regions.messages import FarWrite
+from quorate.node.common.parts.messages import FarWrite
+from quorate.node.common.requests.get import result_of
+from quorate.values.registers.registers import register_of_peer
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import AP, EU, US, Regions, is_refused, send
 

@@ -17,11 +17,11 @@ from quorate.base.ports import Space, Witness
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.actor import EpochCounter, member_of
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, encode_record
-from quorate.node.peers.known_incarnations import INCARNATIONS_KEY
-from quorate.node.requests import PutRequest
-from quorate.node.store import Admin
-from quorate.node.versions.algebra import live_siblings
+from quorate.interface.store import Admin
+from quorate.node.admin.peers.known_incarnations import INCARNATIONS_KEY
 from quorate.storage.envelope import digest_of, pack, unpack
+from quorate.values.requests import PutRequest
+from quorate.values.versions.algebra import live_siblings
 from tests.conftest import Cluster as RealCluster
 from tests.guarantees.support.clusters import add_sibling, record_at
 from tests.property.pure_replicas import (

@@ -12,8 +12,8 @@ from quorate.base.limits import SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.epochs import EPOCH_KEY
+from quorate.metadata.current_ring import LEDGER_KEY
 from quorate.net.waits import run
-from quorate.node.membership.current_ring import LEDGER_KEY
 from tests.guarantees.support.clusters import configure
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, deleted, gone
 from tests.unit.exchange_cluster import exchange

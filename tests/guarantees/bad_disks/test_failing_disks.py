@@ -22,11 +22,11 @@ from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.quorum.batch_messages import WriteBatch
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.requests import PutResult
+from quorate.interface.store import Admin
+from quorate.metadata.current_ring import LEDGER_KEY
 from quorate.net.messages import PeerMessage
-from quorate.node.membership.current_ring import LEDGER_KEY
 from quorate.node.node import Node
-from quorate.node.storage import NodeStorage
-from quorate.node.store import Admin
+from quorate.replica.storage import NodeStorage
 from quorate.server.directory import json_files
 from tests.conftest import Cluster as RealCluster
 from tests.guarantees.support.clusters import configure

@@ -33,22 +33,22 @@ from quorate.dynamo.ring.transition import staged
 from quorate.dynamo.store.hint import Hint, hint_key, pack_hint, unpack_hint
 from quorate.dynamo.versions.actor import EPOCH_GIVEN_MAX, EPOCH_MASK
 from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
+from quorate.metadata.contents import ClusterMetadata, of_value, to_value
+from quorate.metadata.paxos.protocol import RingValue, value_fault
+from quorate.metadata.placement.create import create_ring
 from quorate.net.address import split_address
 from quorate.net.codec import encode_messages
 from quorate.net.framing import FrameReader, frame_header
 from quorate.net.handshake import Handshake, Role
-from quorate.node.listing.listing import decode_cursor
-from quorate.node.membership.create import create_ring
-from quorate.node.membership.metadata import ClusterMetadata, of_value, to_value
-from quorate.node.membership.paxos.protocol import RingValue, value_fault
+from quorate.node.admin.peers.incarnations import Greeting, encode_greeting
 from quorate.node.messages import CODEC
-from quorate.node.peers.incarnations import Greeting, encode_greeting
-from quorate.node.versions.context_tokens import decode_context, encode_context
+from quorate.node.queries.listing.listing import decode_cursor
 from quorate.server.addresses import parse_address
 from quorate.server.cluster.cluster_file import found_cluster, read_cluster_file, write_cluster_file
 from quorate.server.configuration import NodeConfiguration
 from quorate.storage.documents import opened, sealed
 from quorate.storage.envelope import digest_of, pack, unpack
+from quorate.values.versions.context_tokens import decode_context, encode_context
 from tests.conftest import MakeCluster
 from tests.peer_cluster import credentials, make_identity, make_member
 from tests.property.peer_endpoint import Endpoint, dialing_peer, frame, mutations

@@ -17,20 +17,20 @@ from quorate.cli.recovery.write_hold import buckets_to_hold
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, decode_record, encode_record
+from quorate.interface.backups.merged_records import merged_records
+from quorate.interface.merged_backups import Source
+from quorate.interface.store import Admin, ExpiryRequest, RestoredRecord
 from quorate.net.messages import PeerMessage
-from quorate.node.consensus.registers import CLOCK_ENTRIES_MAX
-from quorate.node.crdt.changes import IF_ABSENT
-from quorate.node.crdt.elements import COUNTER
-from quorate.node.expiry.strings import with_own_expiry
-from quorate.node.pages.layout import is_paged, roots_of
-from quorate.node.pages.page_set import children_in
-from quorate.node.requests import PutRequest
-from quorate.node.restore.merged_backups import Source
-from quorate.node.restore.merged_records import merged_records
-from quorate.node.store import Admin, ExpiryRequest, RestoredRecord
-from quorate.node.tombstones.messages import HoldsReply
+from quorate.replica.tombstones.messages import HoldsReply
 from quorate.server.backups.parts import Backup, Part
 from quorate.storage.element_types import Element
+from quorate.values.elements.changes import IF_ABSENT
+from quorate.values.elements.elements import COUNTER
+from quorate.values.expiry.strings import with_own_expiry
+from quorate.values.pages.layout import is_paged, roots_of
+from quorate.values.pages.page_set import children_in
+from quorate.values.registers.registers import CLOCK_ENTRIES_MAX
+from quorate.values.requests import PutRequest
 from tests.guarantees.support.clusters import isolate
 from tests.guarantees.support.commands import adding, convert, shown, to_single_values
 from tests.planted_bugs import caught

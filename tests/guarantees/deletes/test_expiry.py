@@ -11,9 +11,9 @@ from quorate.base.limits import CLOCK_SKEW_MAX_MS
 from quorate.base.ports import Space
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Dot, Record, Sibling, decode_record
-from quorate.node.expiry.strings import change_expiry
-from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
-from quorate.node.tombstones.rules import collectable
+from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
+from quorate.node.upkeep.tombstones.rules import collectable
+from quorate.values.expiry.strings import change_expiry
 from tests.guarantees.support.commands import every_kind
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, gone, lose_hints, sweep
 from tests.unit.exchange_cluster import exchange, held

@@ -12,11 +12,11 @@ from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Context
+from quorate.interface.store import MembershipChange
+from quorate.metadata.current_ring import HESITATION_MS
+from quorate.metadata.paxos.protocol import Announcement
 from quorate.net.handshake import NONCE_BYTES, Handshake, HandshakeRefused, Identity, RefusalCode, Role
 from quorate.net.messages import PeerMessage
-from quorate.node.membership.current_ring import HESITATION_MS
-from quorate.node.membership.paxos.protocol import Announcement
-from quorate.node.store import MembershipChange
 from tests.guarantees.support.clusters import add_members, configure, read_and_delete
 from tests.peer_cluster import credentials
 from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, sweep

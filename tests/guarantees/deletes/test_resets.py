@@ -6,9 +6,9 @@ import pytest
 
 from quorate.base.hyperloglog import REGISTERS, estimate, registers_of
 from quorate.dynamo.versions.record import decode_record
-from quorate.node.crdt.sketches import SHORT_LOG_BYTES, SKETCHES_MAX
-from quorate.node.crdt.sums import CONTEXT_SUMS_MAX
-from quorate.node.pages.reset_trees import MANY_TREES, trees_in
+from quorate.values.collections.reset_trees import MANY_TREES, trees_in
+from quorate.values.crdt.sketches import SHORT_LOG_BYTES, SKETCHES_MAX
+from quorate.values.crdt.sums import CONTEXT_SUMS_MAX
 from tests.guarantees.support.clusters import record_at
 from tests.guarantees.support.commands import always_writable
 from tests.guarantees.support.links import DELAY_MS, EU, US, Regions
@@ -178,7 +178,7 @@ def trees(cluster: MembershipCluster, node: int) -> int:
 @pytest.mark.parametrize("reason", ["many", "large"])
 def test_trees_stay_until_the_other_region_has_caught_up(reason: str, monkeypatch: pytest.MonkeyPatch):
     if reason == "large":
-        monkeypatch.setattr("quorate.node.pages.reset_trees.ELEMENTS_BYTES_MAX", 100)
+        monkeypatch.setattr("quorate.values.collections.reset_trees.ELEMENTS_BYTES_MAX", 100)
     cluster = cluster_of("siblings", 6, regions=("eu", "us"), anti_entropy=True)
     first, second, third = [node for node in cluster.preference_list(b"k")[0] if node in NEAR]
     count(cluster, FAR[0], range(10), 50)

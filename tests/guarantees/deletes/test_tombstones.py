@@ -21,12 +21,12 @@ from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.repair.messages import LeafKeysReply
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import decode_record
+from quorate.interface.store import Admin, MembershipChange
 from quorate.net.messages import PeerMessage, Status
-from quorate.node.requests import PutRequest
-from quorate.node.store import Admin, MembershipChange
-from quorate.node.tombstones.messages import Collect
-from quorate.node.versions.algebra import live_siblings
+from quorate.replica.tombstones.messages import Collect
 from quorate.storage.envelope import unpack
+from quorate.values.requests import PutRequest
+from quorate.values.versions.algebra import live_siblings
 from tests.guarantees.support.clusters import configure, read_and_delete
 from tests.property.pure_replicas import ActorChoice, Disk, PureReplicas, PureStore, by_the_rule, member_alone
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, deleted, gone, lose_hints, sweep

@@ -9,10 +9,10 @@ import msgspec
 import pytest
 
 from quorate.base.errors import PeerError
+from quorate.metadata.contents import of_value, to_value
+from quorate.metadata.paxos.protocol import Accept, Announcement, Ballot, Prepare, RingValue
 from quorate.net.handshake import CANDIDATE, NONCE_BYTES, Handshake, HandshakeRefused, Identity, RefusalCode, Role
 from quorate.net.messages import PeerMessage
-from quorate.node.membership.metadata import of_value, to_value
-from quorate.node.membership.paxos.protocol import Accept, Announcement, Ballot, Prepare, RingValue
 from tests.conftest import QUORATE, NodeProcess
 from tests.conftest import Cluster as RealCluster
 from tests.free_ports import free_ports

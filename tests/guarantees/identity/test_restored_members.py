@@ -11,10 +11,10 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.ports import Witness
 from quorate.dynamo.requests import PutResult
-from quorate.node.membership.current_ring import HESITATION_MS, NOT_TOLD, WIPED
-from quorate.node.membership.paxos.voter_recovery import PATIENCE_MS
-from quorate.node.peers.known_incarnations import SETTLED_MS
-from quorate.node.store import Admin
+from quorate.interface.store import Admin
+from quorate.metadata.current_ring import HESITATION_MS, NOT_TOLD, WIPED
+from quorate.node.admin.peers.known_incarnations import SETTLED_MS
+from quorate.node.common.ring.voter_recovery import PATIENCE_MS
 from quorate.server.cluster.cluster_file import (
     ClusterFile,
     found_cluster,

@@ -23,9 +23,9 @@ from quorate.dynamo.versions.record import (
     encode_record,
 )
 from quorate.net.messages import PeerMessage
-from quorate.node.requests import PutRequest
-from quorate.node.versions.algebra import resolve_last_write_wins, sync, update
-from quorate.node.versions.contexts import context_of
+from quorate.values.requests import PutRequest
+from quorate.values.versions.algebra import resolve_last_write_wins, sync, update
+from quorate.values.versions.contexts import context_of
 from quorate_testing.sim.record_invariants import check
 from tests.guarantees.support.clusters import Client, configure, read_and_delete
 from tests.guarantees.support.commands import always_writable

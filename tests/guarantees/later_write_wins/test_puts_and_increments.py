@@ -13,10 +13,10 @@ from quorate.dynamo.quorum.batch_messages import WriteBatch
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.messages import Conflict
 from quorate.dynamo.requests import PutResult
-from quorate.node.crdt.changes import ADD, REMOVE, Change
-from quorate.node.crdt.elements import HASH
-from quorate.node.crdt.messages import ReadAfterPuts
-from quorate.node.requests import PutRequest
+from quorate.values.crdt.messages import ReadAfterPuts
+from quorate.values.elements.changes import ADD, REMOVE, Change
+from quorate.values.elements.elements import HASH
+from quorate.values.requests import PutRequest
 from tests.guarantees.support.clusters import third_of
 from tests.guarantees.support.commands import adding, always_writable, shown
 from tests.guarantees.support.links import SlowLinks

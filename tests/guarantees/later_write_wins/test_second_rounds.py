@@ -12,14 +12,14 @@ import pytest
 from quorate.base.limits import ENDED_MAX, READ_OPERATIONS_MIN
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Record, Sibling
-from quorate.node.crdt.changes import ASSIGN, Change
-from quorate.node.crdt.elements import value_elements
-from quorate.node.crdt.missed_writes import FirstEvent, replies_of
-from quorate.node.crdt.writes import ElementWrite
-from quorate.node.requests import PutRequest
-from quorate.node.retries.attempts import latest_of, name_of_operation
-from quorate.node.versions.algebra import live_siblings, resolve_last_write_wins, sync
-from quorate.node.versions.write_rules import Rules
+from quorate.values.crdt.missed_writes import FirstEvent, replies_of
+from quorate.values.crdt.writes import ElementWrite
+from quorate.values.elements.changes import ASSIGN, Change
+from quorate.values.elements.elements import value_elements
+from quorate.values.requests import PutRequest
+from quorate.values.versions.algebra import live_siblings, resolve_last_write_wins, sync
+from quorate.values.versions.attempts import latest_of, name_of_operation
+from quorate.values.versions.write_rules import Rules
 from tests.guarantees.support.clusters import configure, record_at
 from tests.guarantees.support.commands import PUTS, always_writable
 from tests.guarantees.support.links import SlowLinks

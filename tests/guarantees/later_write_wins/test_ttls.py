@@ -14,11 +14,11 @@ from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
-from quorate.node.expiry.strings import with_own_expiry
-from quorate.node.requests import PutRequest
-from quorate.node.store import ExpiryRequest, ExpiryResult
-from quorate.node.tombstones.rules import collected
-from quorate.node.versions.algebra import live_siblings
+from quorate.interface.store import ExpiryRequest, ExpiryResult
+from quorate.node.upkeep.tombstones.rules import collected
+from quorate.values.expiry.strings import with_own_expiry
+from quorate.values.requests import PutRequest
+from quorate.values.versions.algebra import live_siblings
 from tests.guarantees.support.clusters import record_at
 from tests.guarantees.support.commands import always_writable, every_kind
 from tests.planted_bugs import caught

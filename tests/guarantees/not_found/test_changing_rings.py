@@ -14,8 +14,8 @@ from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.dynamo.versions.version_vectors import descends, end_of_block
-from quorate.node.requests import PutRequest
-from quorate.node.store import Admin, MembershipChange
+from quorate.interface.store import Admin, MembershipChange
+from quorate.values.requests import PutRequest
 from tests.guarantees.support.clusters import configure
 from tests.guarantees.support.commands import always_writable
 from tests.guarantees.support.links import HoldingCluster

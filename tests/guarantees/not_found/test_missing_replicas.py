@@ -11,7 +11,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import ForwardGet, HintedRead, Read
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
-from quorate.node.store import Admin, KeysPage, KeysRequest, MembershipChange
+from quorate.interface.store import Admin, KeysPage, KeysRequest, MembershipChange
 from quorate.server.runtime.watched_node import awaited_peers, wait_for_peers
 from tests.guarantees.support.clusters import configure
 from tests.guarantees.support.commands import always_writable

@@ -11,9 +11,9 @@ from quorate.base.failure import Failure
 from quorate.data.session import Session as DataSession
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
-from quorate.node.consensus.path import change_register_expiry
-from quorate.node.requests import ForwardPut, PutRequest
-from quorate.node.store import ExpiryRequest
+from quorate.interface.store import ExpiryRequest
+from quorate.node.consistent.path import change_register_expiry
+from quorate.values.requests import ForwardPut, PutRequest
 from tests.planted_bugs import caught
 from tests.unit.redis_cluster import TaggedCluster
 from tests.unit.resp_session import Session, command

@@ -12,8 +12,8 @@ from quorate.base.limits import CLIENT_SWEEP_INTERVAL_MS, TAKE_IN_DOUBT_MS_MAX
 from quorate.base.ports import Clock
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.requests import GetRequest
-from quorate.node.leases.messages import TakePrepare
-from quorate.node.requests import ForwardPut
+from quorate.node.available.leases.messages import TakePrepare
+from quorate.values.requests import ForwardPut
 from tests.unit.api.resp.outages import KEY, Outage
 from tests.unit.redis_cluster import AP, EU, US, Regions, TaggedCluster, hold_back, on_key, send
 from tests.unit.resp_session import Session, command

@@ -11,9 +11,9 @@ from quorate.base.failure import Failure
 from quorate.base.limits import CLOCK_SKEW_MAX_MS, GRACE_DEFAULT_MS
 from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.dynamo.requests import PutResult
-from quorate.node.crdt.elements import HASH
-from quorate.node.requests import PutRequest
-from quorate.node.retries.operations import FORGOTTEN
+from quorate.values.elements.elements import HASH
+from quorate.values.plain.operations import FORGOTTEN
+from quorate.values.requests import PutRequest
 from tests.guarantees.support.commands import EVERY_TYPE, always_writable, every_kind, large
 from tests.unit.counted_members import agree, count, do, forget, intercept
 from tests.unit.long_commands import coordinated

@@ -16,13 +16,13 @@ from quorate.client.wire.protocol import Command
 from quorate.dynamo.quorum.messages import Conflict, Write
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, decode_record
+from quorate.interface.store import ExpiryRequest
 from quorate.net.messages import PeerMessage
-from quorate.node.requests import PutRequest
-from quorate.node.retries import retention
-from quorate.node.store import ExpiryRequest
-from quorate.node.tombstones.messages import HoldsAsk
-from quorate.node.versions.algebra import resolve_last_write_wins, sync
-from quorate.node.versions.context_tokens import decode_context
+from quorate.replica.tombstones.messages import HoldsAsk
+from quorate.values.requests import PutRequest
+from quorate.values.versions import retention
+from quorate.values.versions.algebra import resolve_last_write_wins, sync
+from quorate.values.versions.context_tokens import decode_context
 from tests.conftest import PATIENT_TIMEOUT_MS
 from tests.conftest import Cluster as RealCluster
 from tests.guarantees.support.clusters import Client, configure, isolate, record_at

@@ -7,9 +7,9 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import Sibling, decode_record
-from quorate.node.requests import PutRequest
-from quorate.node.tombstones.rules import collected
-from quorate.node.versions.losers import is_loser
+from quorate.node.upkeep.tombstones.rules import collected
+from quorate.values.requests import PutRequest
+from quorate.values.versions.losers import is_loser
 from tests.guarantees.support.clusters import isolate, record_at, third_of
 from tests.guarantees.support.commands import read_token, values_after_return
 from tests.unit.redis_cluster import TaggedCluster, on_numbered_key

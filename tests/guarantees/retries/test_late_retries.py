@@ -13,10 +13,10 @@ from quorate.base.limits import ENDED_MAX
 from quorate.base.ports import Space
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
-from quorate.node.retries import late_attempts
-from quorate.node.retries.deduplication_store import ENTRY_ROWS, IN_DOUBT
-from quorate.node.retries.messages import DeduplicationAsk
-from quorate.node.versions.write_rules import EXPIRED_KEPT_MS
+from quorate.node.common.parts import late_attempts
+from quorate.replica.retries.deduplication_store import ENTRY_ROWS, IN_DOUBT
+from quorate.replica.retries.messages import DeduplicationAsk
+from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 from tests.guarantees.support.clusters import isolate
 from tests.guarantees.support.commands import PUTS, always_writable
 from tests.guarantees.support.links import EU, US, Regions, SlowLinks

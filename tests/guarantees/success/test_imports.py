@@ -27,7 +27,7 @@ from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
-from quorate.node.crdt.elements import HASH, SET
+from quorate.values.elements.elements import HASH, SET
 from tests.guarantees.support.clusters import configure, session_at
 from tests.guarantees.support.commands import always_writable, every_kind
 from tests.guarantees.support.importing import Calls, ImportCluster, Killed, access_with, import_file, in_parts, sink_of

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
-from quorate.node.crdt.changes import NOT_CONTINUED
+from quorate.values.elements.changes import NOT_CONTINUED
 from tests.guarantees.support.commands import EVERY_TYPE, always_writable, every_kind, large
 from tests.guarantees.support.importing import Calls, ImportCluster, in_parts
 from tests.unit.redis_cluster import TaggedCluster, race

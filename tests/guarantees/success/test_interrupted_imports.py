@@ -10,7 +10,7 @@ from quorate.cli.import_export import importer
 from quorate.cli.import_export.export_format import Value, write_line
 from quorate.cli.import_export.journal import Journal
 from quorate.data.typed.typed_values import MEDIA_TYPES
-from quorate.node.crdt.elements import SET
+from quorate.values.elements.elements import SET
 from tests.guarantees.support.commands import always_writable, to_single_values
 from tests.guarantees.support.importing import ImportCluster, Killed, in_parts
 

@@ -10,8 +10,8 @@ from quorate.base.failure import Failure
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.transition import Stage
-from quorate.node.membership.plans.obstacles import CONNECTING_MS
-from quorate.node.store import Admin, MembershipChange
+from quorate.interface.store import Admin, MembershipChange
+from quorate.node.common.ring.obstacles import CONNECTING_MS
 from tests.guarantees.support.clusters import add_members
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 

@@ -7,7 +7,7 @@ from typing import Any
 from quorate.api.resp.server import RespServer
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record
-from quorate.node.store import Admin, MembershipChange
+from quorate.interface.store import Admin, MembershipChange
 from tests.unit.cluster_client import server_of
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import MembershipCluster

@@ -22,7 +22,7 @@ from quorate.cli.import_export.rows import ExportRows
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire.protocol import Command
 from quorate.data.typed.typed_values import MEDIA_TYPES
-from quorate.node.crdt.elements import SET
+from quorate.values.elements.elements import SET
 from tests.guarantees.support.clusters import session_at
 from tests.unit.redis_cluster import RedisCluster
 from tests.unit.small_cluster import SmallCluster

@@ -9,8 +9,8 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.dynamo.ring.buckets import default_properties
+from quorate.metadata.paxos import protocol
 from quorate.net.messages import PeerMessage
-from quorate.node.membership.paxos import protocol
 from tests.guarantees.support.clusters import session_at
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import TaggedCluster

@@ -17,7 +17,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import default_properties
 from quorate.net.messages import PeerMessage
-from quorate.node.requests import PutRequest
+from quorate.values.requests import PutRequest
 from tests.unit.membership_cluster import MembershipCluster
 
 BUCKET = b"b"

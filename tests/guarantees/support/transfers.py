@@ -7,8 +7,8 @@ from typing import Any
 
 from quorate.base.failure import Failure
 from quorate.base.ports import Space
-from quorate.node.store import NO_REMEDY, Remedy
-from quorate.node.transactions.commit_records import FORGET_AFTER_MS
+from quorate.interface.store import NO_REMEDY, Remedy
+from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS
 from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.cluster_client import server_of
 from tests.unit.membership_cluster import MembershipCluster

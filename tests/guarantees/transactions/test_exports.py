@@ -17,12 +17,7 @@ from quorate.base.read_only import Cause
 from quorate.cli.import_export import bulk_client, exporter
 from quorate.cli.import_export.commands import export_command
 from quorate.client.wire.protocol import Command
-from quorate.node.groups.messages import Accept
-from quorate.node.store import Admin, MembershipChange
-from quorate.node.transactions.commit_records import FORGET_AFTER_MS
-from quorate.node.transactions.messages import SnapshotStep
-from quorate.node.transactions.protocol import APPLY, COMMIT
-from quorate.node.transactions.snapshots import (
+from quorate.interface.snapshots import (
     PIN,
     RESUME,
     SNAPSHOT_LEASE_MS,
@@ -30,6 +25,11 @@ from quorate.node.transactions.snapshots import (
     SNAPSHOTS_MAX,
     SNAPSHOTS_PER_BUCKET_MAX,
 )
+from quorate.interface.store import Admin, MembershipChange
+from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS
+from quorate.node.consistent.transactions.messages import SnapshotStep
+from quorate.replica.registers.messages import Accept
+from quorate.values.transactions.protocol import APPLY, COMMIT
 from tests.unit.resp_session import Session
 from tests.unit.transaction_cluster import Client, TransactionCluster
 

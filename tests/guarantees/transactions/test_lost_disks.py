@@ -16,10 +16,10 @@ from quorate.base.ports import Space
 from quorate.cli.inspection.problems import problems_of
 from quorate.cli.recovery.restore_checks import with_trace
 from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.interface.store import Admin, BucketEpochStep, MembershipChange
 from quorate.node.node import Node
-from quorate.node.store import Admin, BucketEpochStep, MembershipChange
-from quorate.node.transactions.emptied_note import EMPTIED_KEY
-from quorate.node.transactions.traced_buckets import TRACES_KEY
+from quorate.replica.registers.emptied_note import EMPTIED_KEY
+from quorate.replica.registers.traced_buckets import TRACES_KEY
 from tests.guarantees.support.transfers import ACCEPT, EU, TransferCluster, named
 from tests.unit import small_cluster
 from tests.unit.bootstrap_cluster import set_bucket

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.node.consensus.registers import pending_in
-from quorate.node.store import NO_REMEDY, Admin, MembershipChange, Remedy
-from quorate.node.transactions import traced_buckets
+from quorate.interface.store import NO_REMEDY, Admin, MembershipChange, Remedy
+from quorate.replica.registers import traced_buckets
+from quorate.values.registers.registers import pending_in
 from tests.guarantees.support.transfers import ACCEPT, EU, TransferCluster, named
 from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.register_cluster import cut_off, lose

@@ -10,12 +10,12 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.base.keyspace import split_name
-from quorate.node.consensus.registers import pending_in
-from quorate.node.requests import PutRequest
-from quorate.node.transactions.commit_records import FORGET_AFTER_MS
-from quorate.node.transactions.intent_types import Pending
-from quorate.node.transactions.protocol import APPLY, COMMIT
+from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS
 from quorate.storage.envelope import unpack
+from quorate.values.intent_types import Pending
+from quorate.values.registers.registers import pending_in
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import APPLY, COMMIT
 from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.run import quiet_logs
 from quorate_testing.sim.transactions.dialogue import Answer, Dialogue, Words

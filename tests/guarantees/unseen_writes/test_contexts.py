@@ -18,16 +18,16 @@ from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, Context, Record, Sibling, decode_record, encode_record
 from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
-from quorate.node.crdt import seen
-from quorate.node.crdt.elements import COUNTER
-from quorate.node.plain.get import result_of
-from quorate.node.requests import ForwardPut, PutRequest
-from quorate.node.store import Admin, KeysRequest, MembershipChange
-from quorate.node.versions.algebra import sync, update
-from quorate.node.versions.context_tokens import decode_context, encode_context
-from quorate.node.versions.contexts import client_context, context_of, without_unseen_rounds
-from quorate.node.versions.results import written_context
+from quorate.interface.store import Admin, KeysRequest, MembershipChange
+from quorate.node.common.requests.get import result_of
 from quorate.storage.element_types import ObservedReset
+from quorate.values.crdt import seen
+from quorate.values.elements.elements import COUNTER
+from quorate.values.plain.results import written_context
+from quorate.values.requests import ForwardPut, PutRequest
+from quorate.values.versions.algebra import sync, update
+from quorate.values.versions.context_tokens import decode_context, encode_context
+from quorate.values.versions.contexts import client_context, context_of, without_unseen_rounds
 from tests.guarantees.support.clusters import configure
 from tests.guarantees.support.links import HoldingCluster
 from tests.guarantees.support.traffic import SlowNetwork

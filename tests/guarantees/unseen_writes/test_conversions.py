@@ -10,8 +10,8 @@ from quorate.base.limits import CLOCK_SKEW_MAX_MS
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.store.hint import split_hint_key, unpack_hint
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
-from quorate.node.crdt.changes import IF_UNCHANGED
-from quorate.node.requests import PutRequest
+from quorate.values.elements.changes import IF_UNCHANGED
+from quorate.values.requests import PutRequest
 from tests.guarantees.support.clusters import configure
 from tests.guarantees.support.commands import adding, always_writable, convert, shown
 from tests.guarantees.support.links import HoldingCluster

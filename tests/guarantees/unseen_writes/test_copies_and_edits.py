@@ -13,7 +13,7 @@ from quorate.api.http.handlers.entries import SetEdit, _apply
 from quorate.data import entries
 from quorate.data.database import Database
 from quorate.data.session import Operation, Session
-from quorate.node.crdt.elements import HASH
+from quorate.values.elements.elements import HASH
 from tests.guarantees.support.commands import always_writable, code_or_value, every_kind
 from tests.guarantees.support.links import NearRegions
 from tests.unit.redis_cluster import TaggedCluster, apart, on_numbered_key, race

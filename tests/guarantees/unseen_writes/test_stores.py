@@ -11,11 +11,11 @@ from quorate.api.resp.server import RespServer
 from quorate.data.database import Database
 from quorate.data.session import Session
 from quorate.data.types import in_place
-from quorate.node.crdt import rescoring
-from quorate.node.crdt.changes import IF_GREATER, RESCORE, Change, are_possible
-from quorate.node.leases import move_locks
-from quorate.node.pages.adoption import is_builder
-from quorate.node.requests import PutRequest
+from quorate.node.available.leases import move_locks
+from quorate.values.elements import rescoring
+from quorate.values.elements.changes import IF_GREATER, RESCORE, Change, are_possible
+from quorate.values.pages.adoption import is_builder
+from quorate.values.requests import PutRequest
 from tests.guarantees.support.clusters import session_at
 from tests.guarantees.support.commands import always_writable
 from tests.guarantees.support.links import NearRegions

@@ -22,7 +22,7 @@ from quorate.api.logins import (
     Outcome,
     Refusal,
 )
-from quorate.node.users.users import SALT_BYTES, User, hash_random
+from quorate.metadata.users import SALT_BYTES, User, hash_random
 from tests.unit.small_machine import Ports, World
 from tests.unit.user_examples import PASSWORD, SHOP, hashed, user
 

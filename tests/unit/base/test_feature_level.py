@@ -10,8 +10,8 @@ from quorate.base.errors import PeerError, StartupError
 from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.cli.inspection.problems import problems_of
-from quorate.node.membership.metadata import of_another_cluster, of_value, to_value
-from quorate.node.store import Admin, MembershipChange
+from quorate.interface.store import Admin, MembershipChange
+from quorate.metadata.contents import of_another_cluster, of_value, to_value
 from quorate.server.cluster.cluster_file import read_cluster_file, write_cluster_file
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from tests.unit.membership_cluster import MembershipCluster

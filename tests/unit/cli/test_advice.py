@@ -13,9 +13,9 @@ from quorate.base.options import NodeOptions
 from quorate.cli.main import run
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.transition import Stage
-from quorate.node.membership.plans.removal_advice import removal
-from quorate.node.reports.inspection import AWAY_MS
-from quorate.node.store import Admin, MembershipChange
+from quorate.interface.store import Admin, MembershipChange
+from quorate.metadata.plans.removal_advice import removal
+from quorate.node.admin.reports.inspection import AWAY_MS
 from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, deleted
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import member

@@ -11,7 +11,7 @@ import pytest
 from quorate.cli.connections import cluster_link
 from quorate.cli.main import run
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.membership.plans.succession import UNDER_WAY
+from quorate.metadata.plans.succession import UNDER_WAY
 from tests.unit.cli.scripted_cluster import Cluster, bulk, steady, under_way
 
 ONE = BucketProperties(n=1, r=1, w=1)

@@ -19,7 +19,7 @@ from quorate.cli.nodes.local_cluster import (
     plan_cluster,
 )
 from quorate.cli.nodes.supervisor import Supervisor
-from quorate.node.membership.metadata import of_value
+from quorate.metadata.contents import of_value
 from quorate.server.cluster.cluster_file import write_cluster_file
 from quorate.server.cluster.identity import establish, identify
 from quorate.server.configuration import NodeConfiguration

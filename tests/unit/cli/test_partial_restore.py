@@ -22,9 +22,9 @@ from quorate.cli.recovery.restore_checks import (
     check_no_bucket_returns,
 )
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
-from quorate.node.transactions.traces import ANY, WRITTEN
 from quorate.server.backups.parts import Backup, Part
 from quorate.server.backups.reader import BUCKETS_LISTED_MAX
+from quorate.values.transactions.traces import ANY, WRITTEN
 from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster

@@ -9,7 +9,7 @@ import pytest
 
 from quorate.cli.inspection.staleness import share_text, staleness_text
 from quorate.cli.main import run
-from quorate.node.reports.staleness.trials import TIMES_MS
+from quorate.node.admin.reports.staleness.trials import TIMES_MS
 from tests.unit.cli.scripted_node import ScriptedNode
 
 NOTHING = {"p50": 0.0, "p99": 0.0, "p999": 0.0}

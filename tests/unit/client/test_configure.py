@@ -13,7 +13,7 @@ from quorate.base.errors import Unavailable
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.client import synchronous
 from quorate.client.wire.protocol import Command
-from quorate.node.buckets.bucket_changes import CONFIRMATION_MS_MIN, CONVERSION_PATIENCE_MS, PATIENCE_MS
+from quorate.node.admin.buckets.bucket_changes import CONFIRMATION_MS_MIN, CONVERSION_PATIENCE_MS, PATIENCE_MS
 from tests.unit.client.examples import ring_of, router_of
 
 CHANGING = {"conflicts": "siblings", "becomes": {"conflicts": "none"}}

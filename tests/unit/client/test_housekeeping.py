@@ -15,7 +15,7 @@ from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind
 from quorate.client.wire.ring_reply import Placement
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import Side, staged
-from quorate.node.membership.plans.stages import begin, next_stage
+from quorate.metadata.placement.stages import begin, next_stage
 
 REFUSED = AttemptFailure(FailureKind.NOT_SENT, "refused")
 

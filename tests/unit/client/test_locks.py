@@ -11,7 +11,7 @@ from quorate.client import asynchronous_locks
 from quorate.client.synchronous import Lock
 from quorate.client.values import Got
 from quorate.dynamo.versions.record import Context
-from quorate.node.versions.context_tokens import encode_context
+from quorate.values.versions.context_tokens import encode_context
 
 
 class OneKey:

@@ -15,7 +15,7 @@ from quorate.client.wire.commands import bucket_command, get_command, put_comman
 from quorate.client.wire.protocol import NO_SLOT
 from quorate.client.wire.ring_reply import Placement
 from quorate.dynamo.ring.ring import Ring
-from quorate.node.membership.create import claim_regions
+from quorate.metadata.placement.create import claim_regions
 from tests.long_lines import LongLines
 from tests.unit.client_fakes import HANG, FakeCluster, FakeNode
 from tests.unit.client_flavours import connected

@@ -20,15 +20,15 @@ from quorate.compat.format_1.ring import converted_ring, founding_ring
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.actor import epoch_of, first_epoch, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, decode_record, encode_record
-from quorate.node.consensus.register_types import NO_BALLOT
-from quorate.node.consensus.registers import decode_register, encode_register
-from quorate.node.membership.metadata import of_value
-from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.versions.algebra import sync, update
-from quorate.node.versions.context_tokens import decode_context, encode_context
-from quorate.node.versions.contexts import context_after, context_of
+from quorate.metadata.contents import of_value
+from quorate.metadata.paxos.protocol import RingValue
 from quorate.server.configuration import decode_secret
 from quorate.server.directory.json_files import write_document
+from quorate.values.registers.register_types import NO_BALLOT
+from quorate.values.registers.registers import decode_register, encode_register
+from quorate.values.versions.algebra import sync, update
+from quorate.values.versions.context_tokens import decode_context, encode_context
+from quorate.values.versions.contexts import context_after, context_of
 from quorate_testing.sim.record_invariants import check
 from tests.unit.compat import format_1
 from tests.unit.compat.format_1 import A, B, context, record, sibling

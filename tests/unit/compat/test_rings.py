@@ -13,15 +13,15 @@ from quorate.compat.rings import first_ring, migrated_ring, misread_buckets
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.transition import Stage, side_of, staged
-from quorate.node.membership.create import create_ring
-from quorate.node.membership.current_ring import BOOTSTRAPPED_KEY, LEDGER_KEY
-from quorate.node.membership.metadata import ClusterMetadata, following, of_value, to_value
-from quorate.node.membership.paxos.ledger import LedgerState
-from quorate.node.membership.paxos.protocol import Accepted, Ballot, RingValue
-from quorate.node.membership.plans.stages import begin, next_stage
-from quorate.node.store import Admin, MembershipChange
-from quorate.node.transactions.traces import ANY, Traces
+from quorate.interface.store import Admin, MembershipChange
+from quorate.metadata.contents import ClusterMetadata, following, of_value, to_value
+from quorate.metadata.current_ring import BOOTSTRAPPED_KEY, LEDGER_KEY
+from quorate.metadata.paxos.ledger import LedgerState
+from quorate.metadata.paxos.protocol import Accepted, Ballot, RingValue
+from quorate.metadata.placement.create import create_ring
+from quorate.metadata.placement.stages import begin, next_stage
 from quorate.storage.documents import opened, sealed
+from quorate.values.transactions.traces import ANY, Traces
 from tests.unit.compat import format_1
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import member

@@ -34,14 +34,14 @@ from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.transition import side_of, staged
 from quorate.dynamo.store.hint import split_hint_key, unpack_hint
 from quorate.dynamo.versions.record import decode_record
-from quorate.node.membership.create import create_ring
-from quorate.node.membership.joint import JointPlacements
-from quorate.node.membership.metadata import ClusterMetadata, of_value, to_value
-from quorate.node.membership.paxos.ledger import LedgerState
-from quorate.node.membership.plans.stages import begin, next_stage
-from quorate.node.membership.secrets import id_of_key
-from quorate.node.tombstones.stamp_store import PREFIX as STAMPS_PREFIX
-from quorate.node.tombstones.stamps import CollectionStamps
+from quorate.metadata.contents import ClusterMetadata, of_value, to_value
+from quorate.metadata.paxos.ledger import LedgerState
+from quorate.metadata.placement.create import create_ring
+from quorate.metadata.placement.joint import JointPlacements
+from quorate.metadata.placement.stages import begin, next_stage
+from quorate.metadata.secrets import id_of_key
+from quorate.replica.tombstones.stamp_store import PREFIX as STAMPS_PREFIX
+from quorate.replica.tombstones.stamps import CollectionStamps
 from quorate.server.backups.parts import Part, chosen_backup, verify
 from quorate.server.cluster.cluster_file import (
     found_cluster,

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from quorate.data.types import lists
-from quorate.node.crdt.elements import LIST
+from quorate.values.elements.elements import LIST
 from tests.unit.paged_cluster import client, cluster_of
 
 PATTERNS: dict[str, Callable[[int, random.Random], int]] = {

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from quorate.api.resp.server import RespServer
-from quorate.node.crdt.changes import RELEASE, REMOVE, REMOVE_SEEN
-from quorate.node.leases import move_locks
-from quorate.node.requests import PutRequest
+from quorate.node.available.leases import move_locks
+from quorate.values.elements.changes import RELEASE, REMOVE, REMOVE_SEEN
+from quorate.values.requests import PutRequest
 from tests.unit.cluster_client import session_of
 from tests.unit.redis_cluster import RedisCluster
 from tests.unit.resp_session import Session, command

@@ -12,8 +12,8 @@ from quorate.base.failure import Failure
 from quorate.data.database import Database
 from quorate.data.session import Options, Session
 from quorate.data.types import generic, strings
-from quorate.node.requests import PutRequest
-from quorate.node.users.users import Account, User
+from quorate.metadata.users import Account, User
+from quorate.values.requests import PutRequest
 from tests.unit.fake_store import FakeClock, FakeScheduler, FakeStore
 from tests.unit.isolated_sessions import Client, Clients
 

@@ -18,11 +18,11 @@ from quorate.client.asynchronous_collections import _loaded, _stored
 from quorate.data.typed.typed_values import MEDIA_TYPES, as_typed_put, siblings_of
 from quorate.dynamo.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import Context
-from quorate.node.crdt.changes import ASSIGN, CLEAR, Change
-from quorate.node.crdt.elements import EXPIRY, HASH, HYPERLOGLOG, SET, SORTED_SET, score_of
-from quorate.node.expiry.fields import assignments
-from quorate.node.requests import PutRequest
 from quorate.storage.element_types import Element
+from quorate.values.elements.changes import ASSIGN, CLEAR, Change
+from quorate.values.elements.elements import EXPIRY, HASH, HYPERLOGLOG, SET, SORTED_SET, score_of
+from quorate.values.expiry.fields import assignments
+from quorate.values.requests import PutRequest
 from tests.sampling import examples
 
 ACTOR = 1 << 48

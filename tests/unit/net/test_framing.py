@@ -20,9 +20,9 @@ from quorate.net.age import DRIFT, FrameAge
 from quorate.net.codec import PING, Codec, encode_messages
 from quorate.net.framing import HEADER_BYTES, FrameReader, frame_header
 from quorate.net.messages import LIGHT_BYTES, PeerMessage
-from quorate.node.listing.messages import ScannedKey, ScannedPartition, ScanReply
+from quorate.node.admin.reports.messages import StatusReply
 from quorate.node.messages import CODEC
-from quorate.node.reports.messages import StatusReply
+from quorate.node.queries.listing.messages import ScannedKey, ScannedPartition, ScanReply
 from tests.sampling import examples
 
 

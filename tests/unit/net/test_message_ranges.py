@@ -12,10 +12,10 @@ from msgspec import inspect
 from quorate.dynamo.gossip.gossip import MemberState
 from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.versions.record import Context, Record
+from quorate.metadata.contents import ClusterMetadata
 from quorate.net.messages import PeerMessage
-from quorate.node.membership.metadata import ClusterMetadata
+from quorate.node.admin.peers.incarnations import Greeting
 from quorate.node.messages import CODEC
-from quorate.node.peers.incarnations import Greeting
 
 LIMITED_BY_THE_FRAME = [
     "Record.clock",
@@ -32,7 +32,7 @@ LIMITED_BY_THE_FRAME = [
 ]
 """A record that was once accepted must always be able to travel."""
 CHECKED_AS_A_WHOLE = ["BucketTable", "BucketSettings"]
-"""`node.membership.metadata.of_value` validates these."""
+"""`metadata.contents.of_value` validates these."""
 
 
 def unbounded(kind: inspect.Type, where: str) -> Iterator[str]:

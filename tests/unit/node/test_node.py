@@ -13,7 +13,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Read, ReadReply, Write
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, decode_record
-from quorate.node.store import Admin, ExpiryRequest, KeysPage, KeysRequest
+from quorate.interface.store import Admin, ExpiryRequest, KeysPage, KeysRequest
 from quorate.server.process import NodeProcess
 from tests.planted_bugs import caught
 from tests.unit.collecting import lose_hints
@@ -291,7 +291,7 @@ def test_a_synced_bucket_acknowledges_only_after_the_disk_did() -> None:
     cluster.world.run(100)
     held = cluster.engines[2].held_syncs = []
     replies: list[object] = []
-    from quorate.node.requests import PutRequest
+    from quorate.values.requests import PutRequest
 
     cluster.nodes[1].put(PutRequest(b"b", b"k", b"v"), replies.append)
     cluster.world.run(100)

@@ -8,7 +8,7 @@ from quorate.base.admission.concurrency import LIMIT_MIN
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
-from quorate.node.requests import PutRequest
+from quorate.values.requests import PutRequest
 from tests.unit.small_cluster import SmallCluster
 
 

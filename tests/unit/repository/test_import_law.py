@@ -292,7 +292,7 @@ def test_the_store_does_not_know_the_package_that_tests_it() -> None:
         ("src/quorate/dynamo/x.py", "def f():\n    import asyncio.locks"),
         ("src/quorate/dynamo/x.py", "from quorate.node.node import Node"),
         ("src/quorate/dynamo/x.py", "from quorate import client"),
-        ("src/quorate/dynamo/x.py", "from quorate.node.crdt.changes import Change"),
+        ("src/quorate/dynamo/x.py", "from quorate.values.elements.changes import Change"),
         ("src/quorate/node/x.py", "import threading"),
         ("src/quorate/node/x.py", "from quorate.compat.startup import upgrading"),
         ("src/quorate/compat/x.py", "import socket"),

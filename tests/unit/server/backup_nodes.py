@@ -11,8 +11,8 @@ from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.base.ports import Space
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.transition import staged
-from quorate.node.membership.create import create_ring
-from quorate.node.membership.metadata import ClusterMetadata
+from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.placement.create import create_ring
 from quorate.server.backups.in_s3 import S3PartWriter
 from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import Part, StoredFile

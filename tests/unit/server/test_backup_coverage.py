@@ -10,7 +10,7 @@ import pytest
 from quorate.base.ports import Space
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings, BucketTable
-from quorate.node.restore.coverage import straddles_conversion, uncovered_partitions
+from quorate.interface.backups.coverage import straddles_conversion, uncovered_partitions
 from quorate.server.backups.service import _Written
 from tests.unit.server.backup_nodes import IDS, metadata
 from tests.unit.small_cluster import SmallCluster

@@ -18,12 +18,12 @@ from quorate.cli.recovery.backup import verify_command
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.store.hint import Hint, hint_key, pack_hint
 from quorate.dynamo.versions.record import Record, Sibling, decode_record, encode_record
-from quorate.node.pages.layout import unpaged
-from quorate.node.transactions.traces import ANY, Traces
 from quorate.server.backups import reader as reader_module
 from quorate.server.backups.parts import chosen_backup, verify
 from quorate.server.backups.reader import BackupReader, read_records
 from quorate.storage.envelope import digest_of, pack
+from quorate.values.pages.layout import unpaged
+from quorate.values.transactions.traces import ANY, Traces
 from tests.unit.paged_cluster import busy_hash, entries_of, pages_of
 from tests.unit.server.backup_nodes import IDS, Node, metadata
 

@@ -9,11 +9,11 @@ from quorate.base.errors import PeerError, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.transition import staged
+from quorate.metadata.contents import ClusterMetadata, of_another_cluster, of_value, to_value, without_secrets
+from quorate.metadata.paxos.protocol import RingValue
+from quorate.metadata.placement.create import create_ring
+from quorate.metadata.secrets import ClusterSecret, id_of_key
 from quorate.net.handshake import Credentials
-from quorate.node.membership.create import create_ring
-from quorate.node.membership.metadata import ClusterMetadata, of_another_cluster, of_value, to_value, without_secrets
-from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.membership.secrets import ClusterSecret, id_of_key
 from quorate.server.cluster.ring_followers import SecretsInUse, credentials_of
 from tests.peer_cluster import CLUSTER_ID, make_member
 

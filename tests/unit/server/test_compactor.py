@@ -12,7 +12,7 @@ from quorate.adapters.storage import rocksdb_space
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.base.limits import MIB
 from quorate.base.ports import Space
-from quorate.node.reports.compaction import CompactionPolicy, Usage
+from quorate.interface.reports.compaction import CompactionPolicy, Usage
 from quorate.server.runtime import compactor as compactor_module
 from quorate.server.runtime.compactor import Compactor
 from tests.settled import eventually

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.node.membership.messages import Candidacy
+from quorate.metadata.messages import Candidacy
 from quorate.server.cluster.founders import Founders
 
 PEERS = ["h1:7601", "h2:7601", "h3:7601"]

@@ -11,7 +11,7 @@ import pytest
 
 from quorate.api.http.problems import TYPE_PREFIX
 from quorate.cli.nodes.supervisor import Control, state_of
-from quorate.node.reports.local_control import MAY_FOLLOW, LocalNode, LocalNodes, LocalRefusal
+from quorate.interface.local_control import MAY_FOLLOW, LocalNode, LocalNodes, LocalRefusal
 from quorate.server.runtime.supervision import QUESTIONS_MAX, TIMEOUT_MS, Supervision
 from tests.peer_cluster import ManualTime
 from tests.unit.http_session import Session, run

@@ -9,9 +9,9 @@ from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.base.failure import Failure
 from quorate.base.ports import Space
 from quorate.dynamo.requests import PutResult
-from quorate.node.requests import PutRequest
-from quorate.node.restore.write_holds import WAIT_MS_MAX
+from quorate.node.common.parts.write_holds import WAIT_MS_MAX
 from quorate.server.runtime.compactor import READ_ONLY_AT, SLOW_DOWN_AT, limit_writes
+from quorate.values.requests import PutRequest
 from tests.guarantees.support.damage import quick_folder
 from tests.unit.small_cluster import SmallCluster
 

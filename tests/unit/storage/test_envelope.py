@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from quorate.base.errors import DamagedRecord
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, encode_record
-from quorate.node.versions.algebra import update
 from quorate.storage.envelope import HEADER_BYTES, digest_of, pack, unpack
+from quorate.values.versions.algebra import update
 from tests.sampling import examples
 
 KEY = b"\x01\x02\x07defaultalice"

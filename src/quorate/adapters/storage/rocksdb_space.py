@@ -20,7 +20,7 @@ from quorate.adapters.storage.rocksdb_options import MERGE_BYTES_MAX, TABLE_FILE
 from quorate.base.errors import StorageError
 from quorate.base.limits import MIB
 from quorate.base.ports import Space
-from quorate.node.reports.compaction import Room, Usage
+from quorate.interface.reports.compaction import Room, Usage
 
 SLICE_FREE_BYTES: Final = 512 * MIB
 """The free space that compacting one slice needs. RocksDB stops all writes if a compaction runs out of space."""

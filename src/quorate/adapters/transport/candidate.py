@@ -29,12 +29,12 @@ from quorate.base.limits import (
     PEER_CONNECTIONS_MAX,
 )
 from quorate.compat.levels import FIRST_LEVEL
+from quorate.metadata import messages
+from quorate.metadata.messages import Candidacy, CandidacyReply
 from quorate.net.address import split_address
 from quorate.net.codec import Codec, encode_messages
 from quorate.net.framing import FrameReader, frame_header
 from quorate.net.handshake import CANDIDATE, NONCE_BYTES, Credentials, Handshake, HandshakeRefused, Identity, Role
-from quorate.node.membership import messages
-from quorate.node.membership.messages import Candidacy, CandidacyReply
 
 _CHUNK_BYTES = 256 * KIB
 _CODEC = Codec(messages)

@@ -20,9 +20,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from msgspec.structs import replace
 
 from quorate.base.plain_text import shell_word
+from quorate.metadata.contents import of_value, without_secrets
+from quorate.metadata.messages import CandidacyReply
 from quorate.net.address import split_address
-from quorate.node.membership.messages import CandidacyReply
-from quorate.node.membership.metadata import of_value, without_secrets
 
 _PURPOSE: Final = b"quorate candidate "
 _PUBLIC_DIGITS: Final = 64

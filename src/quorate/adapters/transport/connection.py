@@ -41,6 +41,7 @@ from quorate.base.limits import (
 )
 from quorate.base.members import Member
 from quorate.base.ports import Cancellable, Clock, PeerHandler, Scheduler
+from quorate.metadata.messages import Candidacy, CandidacyReply
 from quorate.net.address import join_address
 from quorate.net.age import FrameAge
 from quorate.net.codec import LARGE_BODY_BYTES, MESSAGE_BYTES_MAX, PING, Codec, encode_messages
@@ -48,7 +49,6 @@ from quorate.net.compression import COMPRESSED, Compressor, expanded
 from quorate.net.framing import BODY_BYTES_MAX, Body, FrameReader, frame_header
 from quorate.net.handshake import CANDIDATE, Handshake, HandshakeRefused, RefusalCode
 from quorate.net.messages import PeerMessage
-from quorate.node.membership.messages import Candidacy, CandidacyReply
 
 SILENCE_TICKS_MAX: Final = PEER_SILENCE_TIMEOUT_MS // PEER_PING_INTERVAL_MS
 _PIECE_BYTES: Final = 128 * 1024

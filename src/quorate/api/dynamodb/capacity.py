@@ -11,7 +11,7 @@ from quorate.base.limits import KIB
 from quorate.data.tables.table import Index, Table
 from quorate.data.tables.values import Item, item_size
 from quorate.data.tables.writes import Write, Written
-from quorate.node.indexes.item_keys import term_of
+from quorate.values.indexes.item_keys import term_of
 
 CAPACITY: Final = {"ReturnConsumedCapacity": one_of("INDEXES", "TOTAL", "NONE")}
 METRICS: Final = {"ReturnItemCollectionMetrics": one_of("SIZE", "NONE")}

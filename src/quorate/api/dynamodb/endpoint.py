@@ -1,6 +1,6 @@
 """Answers HTTP requests that have the header `X-Amz-Target`, and runs the upkeep of tables.
 
-With a password, a request must be signed with a user's access key (`node.users.access_keys`). The key's id cannot be
+With a password, a request must be signed with a user's access key (`metadata.access_keys`). The key's id cannot be
 guessed, and is checked before the body is read. Only the dashboard sends no signature: the HTTP server logs it in.
 
 Without a password, any credentials are accepted, and so is any host name, such as that of a Compose service. The check
@@ -42,9 +42,9 @@ from quorate.data.tables.errors import TableError
 from quorate.data.tables.limits import REQUEST_BYTES_MAX, REQUEST_MEMORY_BYTES_MAX, RESERVED_BYTES_MAX
 from quorate.data.tables.storage import encode
 from quorate.data.tables.upkeep import Upkeep
-from quorate.node.membership.secrets import ClusterSecret
-from quorate.node.users.access_keys import access_key
-from quorate.node.users.users import User
+from quorate.metadata.access_keys import access_key
+from quorate.metadata.secrets import ClusterSecret
+from quorate.metadata.users import User
 
 _CONTENT_TYPE: Final = "application/x-amz-json-1.0"
 _PROBLEMS: Final = {400: "SerializationException", 413: "RequestEntityTooLarge", 503: "ServiceUnavailable"}

@@ -22,7 +22,7 @@ from quorate.data.tables.expressions.syntax import Path
 from quorate.data.tables.key_ranges import KeyRange, range_of
 from quorate.data.tables.table import KEY_MISMATCH, Index, Table
 from quorate.data.tables.values import Item, Value, checked_item
-from quorate.node.store import OTHER_SEGMENT, partitions_of_segment
+from quorate.interface.store import OTHER_SEGMENT, partitions_of_segment
 
 _BAD_START: Final = "The provided starting key is invalid"
 _SEGMENTS_MAX: Final = 1_000_000

@@ -22,7 +22,7 @@ from quorate.data.tables.storage import ITEMS, load
 from quorate.data.tables.table import Table
 from quorate.data.tables.values import Item, checked_item, item_size, value_size
 from quorate.data.tables.writes import Cancelled, Write
-from quorate.node.buckets.table_names import TOKEN_BUCKET
+from quorate.metadata.table_names import TOKEN_BUCKET
 
 T = TypeVar("T")
 

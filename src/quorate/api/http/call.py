@@ -23,8 +23,8 @@ from quorate.base.failure import Failure
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.session import Operation, Options, Session
-from quorate.node.store import Store
-from quorate.node.users.users import Account
+from quorate.interface.store import Store
+from quorate.metadata.users import Account
 
 Result = TypeVar("Result")
 Arguments = TypeVarTuple("Arguments")

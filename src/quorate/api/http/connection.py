@@ -39,10 +39,10 @@ from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.ports import Clock, Scheduler
 from quorate.data.database import Database
-from quorate.node.reports.activity import Activity
-from quorate.node.reports.command_log import CommandLog
-from quorate.node.reports.local_control import LocalControl
-from quorate.node.store import Store
+from quorate.interface.local_control import LocalControl
+from quorate.interface.reports.activity import Activity
+from quorate.interface.reports.command_log import CommandLog
+from quorate.interface.store import Store
 
 _END_OF_HEAD = b"\r\n\r\n"
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"

@@ -24,8 +24,8 @@ from collections.abc import Container, Iterable
 from quorate.api.http.problems import Problem
 from quorate.api.logins import Refusal
 from quorate.base.errors import CallerError
+from quorate.metadata.users import DEFAULT_USER
 from quorate.net.address import split_address
-from quorate.node.users.users import DEFAULT_USER
 
 CHALLENGE = {"WWW-Authenticate": 'Basic realm="quorate", charset="UTF-8", Bearer realm="quorate"'}
 

@@ -35,10 +35,10 @@ from quorate.base.limits import (
 )
 from quorate.data.keys import check_element_name
 from quorate.dynamo.ring.buckets import TTL_S_MAX
-from quorate.node.indexes.declarations import NAME_CHARACTERS_MAX
-from quorate.node.reports.local_control import ACTIONS
-from quorate.node.requests import AGE_MAX_MS
-from quorate.node.versions.context_tokens import decode_context
+from quorate.interface.local_control import ACTIONS
+from quorate.values.indexes.declarations import NAME_CHARACTERS_MAX
+from quorate.values.requests import AGE_MAX_MS
+from quorate.values.versions.context_tokens import decode_context
 
 Place = Literal["path", "query", "header"]
 

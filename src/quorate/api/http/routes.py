@@ -30,10 +30,10 @@ from quorate.api.http.handlers import operator_actions as actions
 from quorate.api.http.problems import ProblemDocument
 from quorate.api.http.routing import Answer, Body, Route
 from quorate.data.rights import Need
-from quorate.node.indexes.queries import IndexesDocument
-from quorate.node.reports import documents as reports
-from quorate.node.reports.activity import HistoryDocument, TopDocument
-from quorate.node.reports.local_control import LocalNodes
+from quorate.interface.index_queries import IndexesDocument
+from quorate.interface.local_control import LocalNodes
+from quorate.interface.reports import documents as reports
+from quorate.interface.reports.activity import HistoryDocument, TopDocument
 
 _VALUE_HEADERS = ("Quorate-Context", "ETag", "Last-Modified")
 

@@ -22,8 +22,8 @@ from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.data.types.bitmaps import BITS_NEED
 from quorate.data.types.geo import IN_PLACE_NEEDS
 from quorate.data.types.lists import LISTS_NEED
-from quorate.node.crdt.elements import LIST, STREAM
-from quorate.node.store import KeyStore
+from quorate.interface.store import KeyStore
+from quorate.values.elements.elements import LIST, STREAM
 
 _GROUPS: Final = {"list": LISTS_NEED, "stream": STREAMS_NEED, "scripting": "scripts need"}
 """All commands of these groups need `conflicts=none`."""

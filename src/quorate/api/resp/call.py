@@ -22,7 +22,7 @@ from quorate.data import events, slices
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
 from quorate.dynamo.requests import PutResult
-from quorate.node.requests import PutRequest
+from quorate.values.requests import PutRequest
 
 
 class Call(Session):

@@ -36,10 +36,10 @@ from quorate.base.keyspace import split_name
 from quorate.base.ports import Cancellable
 from quorate.data.keys import Key
 from quorate.dynamo.versions.record import Context
+from quorate.interface.reports.command_log import Usage
+from quorate.interface.store import Store
+from quorate.metadata.users import NOTHING, Account
 from quorate.net.age import FrameAge
-from quorate.node.reports.command_log import Usage
-from quorate.node.store import Store
-from quorate.node.users.users import NOTHING, Account
 
 NO_ROOM: Final = "requests of other clients take up all memory for large values; retry later"
 _ERROR_PREFIX: Final = 45  # "-"

@@ -13,8 +13,8 @@ from typing import Final
 from quorate.base.failure import Failure
 from quorate.base.ports import Clock, Scheduler
 from quorate.base.steps import Wait, run
-from quorate.node.reports.bucket_sizes import BucketSize, SizesPage, SizesRequest
-from quorate.node.store import ClusterAdmin
+from quorate.interface.reports.bucket_sizes import BucketSize, SizesPage, SizesRequest
+from quorate.interface.store import ClusterAdmin
 
 VALID_MS: Final = 1_000
 VALID_MS_MAX: Final = 60_000

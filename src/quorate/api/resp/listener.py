@@ -30,13 +30,13 @@ from quorate.base.failure import Failure
 from quorate.base.measures import Measures
 from quorate.base.ports import Cancellable, Clock, Scheduler
 from quorate.data.database import Database
-from quorate.node.notifications.messages import Changed
-from quorate.node.notifications.protocol import LEVEL, SUBSCRIBES, TRACKS
-from quorate.node.reports.activity import Activity
-from quorate.node.reports.command_log import CommandLog
-from quorate.node.reports.compaction import Compactions
-from quorate.node.restore.backups import Backups
-from quorate.node.store import Store
+from quorate.interface.backups.backups import Backups
+from quorate.interface.notifications.messages import Changed
+from quorate.interface.notifications.protocol import LEVEL, SUBSCRIBES, TRACKS
+from quorate.interface.reports.activity import Activity
+from quorate.interface.reports.command_log import CommandLog
+from quorate.interface.reports.compaction import Compactions
+from quorate.interface.store import Store
 
 _STALL_MS: Final = 150.0
 """If the periodic sweep is later than this, the event loop has stalled."""
@@ -162,7 +162,7 @@ class RespListener:
         for connection in list(self.connections.values()):
             connection.abort()
 
-    # Methods for the node (`node.notifications.protocol.FrontEnd`).
+    # Methods for the node (`interface.notifications.protocol.FrontEnd`).
 
     def set_announcing(self, announces: bool) -> None:
         if announces != self.announces:

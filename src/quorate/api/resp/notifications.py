@@ -1,4 +1,5 @@
-"""Keyspace notifications below feature level 10, where nodes cannot announce their writes (`node.notifications`).
+"""Keyspace notifications below feature level 10, where nodes cannot announce their writes
+(`node.queries.notifications`).
 
 While a client of this node subscribes to such channels, the node reads all change feeds from `now`, and turns each
 change into messages for its own subscribers.
@@ -16,8 +17,8 @@ from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data import feeds
 from quorate.data.session import Session
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.node.indexes.feed_protocol import NOW, POLL_MS, Repeats
-from quorate.node.notifications.protocol import LEVEL
+from quorate.interface.feeds import NOW, POLL_MS, Repeats
+from quorate.interface.notifications.protocol import LEVEL
 
 AGE_MAX_MS: Final = 60_000
 """An older write appears in the feed only because its key has moved to another replica, so it sends no event."""

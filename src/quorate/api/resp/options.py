@@ -14,7 +14,7 @@ from quorate.base.limits import ATTEMPT_FIRST, ATTEMPT_MAX, ATTEMPT_STEP_MS, REQ
 from quorate.base.numbers import number_of
 from quorate.base.ports import Clock
 from quorate.net.age import FrameAge
-from quorate.node.requests import AGE_MAX_MS, AGE_UNKNOWN, FIRST_ATTEMPT
+from quorate.values.requests import AGE_MAX_MS, AGE_UNKNOWN, FIRST_ATTEMPT
 
 INTEGER_MAX: Final = (1 << 63) - 1
 CLOCK_MAX_MS: Final = 10**15

@@ -18,9 +18,9 @@ from quorate.base.failure import Failure
 from quorate.base.limits import PIPELINE_PATIENCE_MS
 from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.requests import PutRequest
-from quorate.node.store import ExpiryRequest
-from quorate.node.transactions.protocol import Transactions
+from quorate.interface.store import ExpiryRequest
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import Transactions
 
 Ask = Callable[[Any, Callable[[Any], None]], None]
 _RETRY_AFTER_MIN_MS: Final = 10

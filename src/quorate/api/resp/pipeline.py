@@ -22,9 +22,9 @@ from quorate.api.resp.parser import held_bytes_of
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.node.reports.command_log import Usage
-from quorate.node.store import Admin
-from quorate.node.users.users import NOTHING
+from quorate.interface.reports.command_log import Usage
+from quorate.interface.store import Admin
+from quorate.metadata.users import NOTHING
 
 Result = TypeVar("Result")
 

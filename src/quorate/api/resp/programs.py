@@ -29,8 +29,8 @@ from quorate.data.transactions.at_leader import Declined, LeaderWorkspace, run_p
 from quorate.data.transactions.runner import WatchedKeyChanged
 from quorate.data.types.queues import Moved, Popped, Take
 from quorate.dynamo.versions.record import Context
-from quorate.node.transactions.protocol import LeaderKeys
-from quorate.node.users.users import EVERYTHING, Account, User
+from quorate.metadata.users import EVERYTHING, Account, User
+from quorate.values.transactions.protocol import LeaderKeys
 
 _ARGUMENTS_MAX: Final = 1_024
 _RESOLVE_MS: Final = 2 * limits.REQUEST_TIMEOUT_DEFAULT_MS
@@ -186,7 +186,7 @@ class ProgramRunner:
         self._connection.set_unordered(True)
 
     def run(self, encoded_program: bytes, keys: LeaderKeys) -> bytes | None:
-        """Implements `node.transactions.protocol.RunProgram`."""
+        """Implements `values.transactions.protocol.RunProgram`."""
         server, connection, account = self._server, self._connection, EVERYTHING
         try:
             program: Program = _decode_program(encoded_program)

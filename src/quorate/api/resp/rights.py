@@ -24,7 +24,7 @@ from quorate.base.errors import CallerError, Forbidden
 from quorate.base.keyspace import split_name
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.rights import Need, require
-from quorate.node.users.users import NO_ADMIN, Account
+from quorate.metadata.users import NO_ADMIN, Account
 
 ARGUMENT_BYTES_SHOWN: Final = 128
 MANY_KEYS: Final = 1_024

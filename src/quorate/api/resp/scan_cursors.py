@@ -18,7 +18,7 @@ import msgspec
 from quorate.base.errors import CallerError
 from quorate.base.limits import MIB, SHORT_NAME_BYTES_MAX
 from quorate.data.session import Session
-from quorate.node.store import Store
+from quorate.interface.store import Store
 
 _NUMBER_BITS: Final = 53
 """JavaScript clients cannot represent larger integers exactly."""

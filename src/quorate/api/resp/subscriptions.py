@@ -16,7 +16,7 @@ from quorate.base import databases, limits
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.data.glob import Glob, compile_glob, literal_prefix, matches
-from quorate.node.users.users import ANY, Account
+from quorate.metadata.users import ANY, Account
 
 CHANNEL: Final = 0
 PATTERN: Final = 1

@@ -22,9 +22,9 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.schemes import placed_like
-from quorate.node.membership.metadata import read_ring
-from quorate.node.membership.regions import in_region, region_of
-from quorate.node.store import Store
+from quorate.interface.store import Store
+from quorate.metadata.contents import read_ring
+from quorate.metadata.placement.regions import in_region, region_of
 
 _NODE_ID_DIGITS = 40
 

@@ -23,9 +23,9 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import split_name
 from quorate.base.ports import Scheduler
 from quorate.data.keys import Key
-from quorate.node.notifications.messages import Changed
-from quorate.node.store import Store
-from quorate.node.users.users import Account
+from quorate.interface.notifications.messages import Changed
+from quorate.interface.store import Store
+from quorate.metadata.users import Account
 
 IDS_PER_NODE: Final = 10**11
 """Client ids differ between nodes, or CLIENT KILL through a load balancer could hit the wrong client."""

@@ -21,7 +21,7 @@ from quorate.base.saved_text import saved_text
 from quorate.cli.common.options import LocalPath, stacked
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.output.tables import show_document
-from quorate.node.users.users import SALT_BYTES, PasswordHash, UserChange, check_password, hash_random, hash_slowly
+from quorate.metadata.users import SALT_BYTES, PasswordHash, UserChange, check_password, hash_random, hash_slowly
 from quorate.server.directory.json_files import reason
 
 GENERATED_BYTES: Final = 32

@@ -17,7 +17,7 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name, check_key
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.cli.exit_codes import ERROR
-from quorate.node.users.users import DEFAULT_USER
+from quorate.metadata.users import DEFAULT_USER
 
 F = TypeVar("F", bound=Callable[..., Any])
 _REMOTE = re.compile(r"[A-Za-z0-9][\w+.:-]+:/|[\w.-]+@[\w.-]+:")

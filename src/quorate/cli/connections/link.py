@@ -27,7 +27,7 @@ from quorate.client.connections.sockets import Connection
 from quorate.client.policy.pauses import Pauses
 from quorate.client.wire.credentials import credentials, login_arguments
 from quorate.client.wire.protocol import AttemptFailure, FailureKind, encode, failure_of_error
-from quorate.node.users.users import NO_ADMIN
+from quorate.metadata.users import NO_ADMIN
 from quorate.server.addresses import parse_address
 from quorate.server.directory.json_files import reason
 

@@ -24,7 +24,7 @@ from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.transfers import plan_text, quorum_text, watch_plan
 from quorate.cli.output.tables import printable_document, show_document, size_text
 from quorate.dynamo.ring.buckets import ALL_REGIONS, EACH, FOLLOW, BucketSettings
-from quorate.node.membership.plans.succession import UNDER_WAY
+from quorate.metadata.plans.succession import UNDER_WAY
 
 PLANS_MAX = 20
 """The most changes by other operators that this command waits for before it gives up."""

@@ -38,7 +38,7 @@ from quorate.cli.import_export.table_rows import TableTarget, renew_streams
 from quorate.cli.output.tables import progress_bar, show_document
 from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.dynamo.versions.actor import EPOCH_BITS
-from quorate.node.buckets.table_names import BUCKET_PREFIX
+from quorate.metadata.table_names import BUCKET_PREFIX
 
 VERIFIED_TOGETHER = 2_048
 UNCHANGED = "The bucket is unchanged"

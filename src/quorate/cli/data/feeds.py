@@ -16,7 +16,7 @@ from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.json_values import entry_fields, json_line, key_line
 from quorate.cli.output.tables import show_document
 from quorate.client.asynchronous_indexes import unrepeated
-from quorate.node.indexes.feed_protocol import NOW, POLL_MS, WAIT_MS_MAX, Repeats
+from quorate.interface.feeds import NOW, POLL_MS, WAIT_MS_MAX, Repeats
 from quorate.server.directory.json_files import failing_as
 
 PATIENCE_MS = 10_000

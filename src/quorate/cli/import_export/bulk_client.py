@@ -17,7 +17,7 @@ from quorate.client.asynchronous import Bucket
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import Command, Safety, encode
-from quorate.node.pages.members import TOO_LARGE_FOR_ONE_VALUE
+from quorate.values.collections.members import TOO_LARGE_FOR_ONE_VALUE
 
 _COUNTS = {"hash": b"HLEN", "list": b"LLEN", "set": b"SCARD", "sorted-set": b"ZCARD", "stream": b"XLEN"}
 _TOO_FEW = (

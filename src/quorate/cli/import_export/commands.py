@@ -50,7 +50,7 @@ from quorate.cli.import_export.s3 import PathOrS3, downloaded, size_or_none, upl
 from quorate.cli.import_export.saved_files import STDIN, files_read, layout_options, open_saved, size_of
 from quorate.cli.import_export.table_rows import TableTarget, renew_streams
 from quorate.cli.output.tables import progress_bar
-from quorate.node.buckets.table_names import BUCKET_PREFIX
+from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.server.backups.object_store import ObjectStore
 
 REDIS_SCHEMES = ("redis://", "rediss://", "valkey://", "valkeys://")

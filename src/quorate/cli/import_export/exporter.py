@@ -28,8 +28,8 @@ from quorate.cli.connections.link import Link
 from quorate.cli.import_export.bulk_client import BucketSource, ClusterAccess, old_nodes_refused
 from quorate.cli.import_export.export_format import marked, read_value, write_line
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT
-from quorate.node.pages.members import TOO_LARGE_FOR_ONE_VALUE
 from quorate.server.directory.json_files import reason
+from quorate.values.collections.members import TOO_LARGE_FOR_ONE_VALUE
 
 ACCEPT: Final = "add --accept-partial-transactions"
 _SNAPSHOTS_MAX: Final = 10

@@ -32,9 +32,9 @@ from quorate.cli.import_export.export_format import COLLECTION_TYPES, Value, hal
 from quorate.cli.import_export.journal import FirstPart, Journal, Progress
 from quorate.cli.import_export.rows import Rejected, Row, Rows
 from quorate.dynamo.versions.record import Context
-from quorate.node.crdt.changes import NOT_CONTINUED
-from quorate.node.retries.operations import FORGOTTEN
-from quorate.node.versions.context_tokens import decode_context, encode_context
+from quorate.values.elements.changes import NOT_CONTINUED
+from quorate.values.plain.operations import FORGOTTEN
+from quorate.values.versions.context_tokens import decode_context, encode_context
 
 CONCURRENCY_DEFAULT = 64
 CONCURRENCY_MAX = 1024

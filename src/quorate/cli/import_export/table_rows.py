@@ -32,7 +32,7 @@ from quorate.data.tables import limits
 from quorate.data.tables.numbers import canonical
 from quorate.data.tables.table import DESCRIPTION_KEY, Stream, Table, check_size
 from quorate.data.tables.values import checked_item
-from quorate.node.buckets.table_names import BUCKET_PREFIX
+from quorate.metadata.table_names import BUCKET_PREFIX
 
 _decode: Final = msgspec.json.Decoder(dict[str, Any], float_hook=Decimal).decode
 _KEY_OF_A_TABLE: Final = re.compile(rb"[ir][0-9a-f]{4}\{|s\d+\.")

@@ -15,7 +15,7 @@ from quorate.cli.common.options import bucket_bytes
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.regions import arrivals_text
 from quorate.cli.output.tables import show_document, show_table
-from quorate.node.membership.regions import shown_region
+from quorate.metadata.placement.regions import shown_region
 
 SHOWN_MS = (0.0, 1.0, 10.0, 100.0)
 _CERTAIN = "every read sees every acknowledged write, unless a fallback replaces a replica"

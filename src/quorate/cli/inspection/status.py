@@ -28,8 +28,8 @@ from quorate.cli.output.tables import (
     size_text,
 )
 from quorate.compat.levels import FIRST_LEVEL
-from quorate.node.membership.workers import by_host
-from quorate.node.reports.documents import hints_document
+from quorate.interface.reports.documents import hints_document
+from quorate.metadata.workers import by_host
 
 PROBLEMS_SHOWN_MAX = 20
 Document = dict[str, Any]

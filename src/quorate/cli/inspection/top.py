@@ -12,7 +12,7 @@ from quorate.cli.common.options import Duration
 from quorate.cli.connections.cluster_link import pause
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import show_document, show_line, show_table, size_text
-from quorate.node.reports.activity import TOP_MAX
+from quorate.interface.reports.activity import TOP_MAX
 
 COMMAND_CHARACTERS_MAX: Final = 100
 _LISTS: Final = ("hot_keys", "large_keys", "slow_commands")

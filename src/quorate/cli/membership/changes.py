@@ -34,7 +34,7 @@ from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.transfers import is_granted, plan_text, print_transfers, summary_text, watch_plan
 from quorate.cli.output.tables import show_document, show_line, show_table, size_text
-from quorate.node.store import FIXED_REGION, NO_REMEDY, Remedy
+from quorate.interface.store import FIXED_REGION, NO_REMEDY, Remedy
 
 PLANS_MAX = 20
 """How often the command plans again because the ring has changed before the commit."""

@@ -25,8 +25,8 @@ from quorate.cli.common.options import (
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.membership.transfers import print_transfers
-from quorate.node.membership.workers import called
-from quorate.node.store import NO_REMEDY, Remedy
+from quorate.interface.store import NO_REMEDY, Remedy
+from quorate.metadata.workers import called
 
 WORD = "lost"
 ID_DIGITS_MIN = 6

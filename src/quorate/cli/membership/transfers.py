@@ -16,7 +16,7 @@ from quorate.base.plain_text import printable_line
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import duration_text, progress_bar, show_document, show_line, show_table, size_text
-from quorate.node.membership.workers import split_worker_name
+from quorate.metadata.workers import split_worker_name
 
 WAITS_SHOWN_MAX = 20
 RANGES_LENGTH_MAX = 40

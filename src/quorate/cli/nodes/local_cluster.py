@@ -29,8 +29,8 @@ from quorate.cli.common.options import Duration, LocalPath, cluster_password_opt
 from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, program_name
 from quorate.cli.output.hosts import host_lines
 from quorate.dynamo.ring.buckets import Conflicts
+from quorate.metadata.workers import by_host, worker_name
 from quorate.net.address import join_address, split_address
-from quorate.node.membership.workers import by_host, worker_name
 from quorate.server.addresses import LOOPBACK
 from quorate.server.cluster.cluster_file import (
     ClusterFile,

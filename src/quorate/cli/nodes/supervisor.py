@@ -27,7 +27,7 @@ import click
 import msgspec
 
 from quorate.cli.exit_codes import ERROR, OK
-from quorate.node.reports.local_control import ACTIONS, MAY_FOLLOW, LocalNode, LocalNodes, LocalRefusal, LocalState
+from quorate.interface.local_control import ACTIONS, MAY_FOLLOW, LocalNode, LocalNodes, LocalRefusal, LocalState
 from quorate.server.directory.data_directory import read_retirement
 from quorate.server.runtime.output import STDERR, STDOUT, LineWriter
 from quorate.server.runtime.stopping import watch_terminal
@@ -345,7 +345,7 @@ def program_name() -> str:
 
 @dataclass
 class Control:
-    """Injects the faults that clients request through a node of `quorate up` (`node.reports.local_control`).
+    """Injects the faults that clients request through a node of `quorate up` (`interface.local_control`).
 
     `start` restarts one of `children`, and `say` prints a line. A node cuts its own connections, because doing so from
     outside would need special privileges.

@@ -33,8 +33,8 @@ from quorate.base.errors import StartupError
 from quorate.base.plain_text import shell_word
 from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, program_name
 from quorate.cli.output.hosts import host_lines
+from quorate.metadata.workers import worker_name
 from quorate.net.address import PORT_MAX, join_address
-from quorate.node.membership.workers import worker_name
 from quorate.server.addresses import parse_address
 from quorate.server.cluster.cluster_file import mark_served, read_cluster_file, write_cluster_file
 from quorate.server.cluster.identity import (

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from quorate.cli.output.tables import duration_text, show_table
-from quorate.node.membership.regions import shown_region
+from quorate.metadata.placement.regions import shown_region
 
 Document = dict[str, Any]
 BEHIND_SHOWN_S = 5.0

@@ -28,9 +28,9 @@ from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, NOT_PRUNED, OK, UNAVAILABLE, NotFound
 from quorate.cli.import_export.s3 import PathOrS3, temporary_folder, transfer_bar
 from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text
-from quorate.node.membership.plans.region_changes import buckets_elsewhere
-from quorate.node.restore.backups import ID_FORMAT, KEEP_MAX
-from quorate.node.restore.coverage import straddles_conversion, uncovered_partitions
+from quorate.interface.backups.backups import ID_FORMAT, KEEP_MAX
+from quorate.interface.backups.coverage import straddles_conversion, uncovered_partitions
+from quorate.metadata.plans.region_changes import buckets_elsewhere
 from quorate.server.backups.in_s3 import S3Archive
 from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import Archive, Backup, Folder, chosen_backup, decode_metadata, read_existing, verify

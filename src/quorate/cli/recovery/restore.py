@@ -63,12 +63,12 @@ from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.compat.levels import FIRST_LEVEL
 from quorate.data.tables.table import DESCRIPTION_KEY
 from quorate.dynamo.ring.buckets import BucketSettings
-from quorate.node.buckets.table_names import BUCKET_PREFIX
-from quorate.node.pages.layout import roots_in
-from quorate.node.restore.merged_backups import Source
+from quorate.interface.merged_backups import Source
+from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BUCKETS_LISTED_MAX, BackupReader
+from quorate.values.pages.layout import roots_in
 
 CONCURRENCY: Final = 8
 """The number of batches that are in flight at the same time."""

@@ -18,15 +18,15 @@ import click
 from quorate.base.errors import CallerError
 from quorate.base.plain_text import printable
 from quorate.dynamo.versions.record import decode_record
-from quorate.node.consensus.register_types import NO_BALLOT
-from quorate.node.consensus.registers import encode_register, trace_in
-from quorate.node.membership.metadata import ClusterMetadata
-from quorate.node.restore.backups import ID_FORMAT
-from quorate.node.restore.merged_backups import Source
-from quorate.node.transactions.partial_transactions import some_listed
-from quorate.node.transactions.traces import ACROSS_BUCKETS, ANY
+from quorate.interface.backups.backups import ID_FORMAT
+from quorate.interface.merged_backups import Source
+from quorate.interface.partial_transactions import some_listed
+from quorate.metadata.contents import ClusterMetadata
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BUCKETS_LISTED_MAX
+from quorate.values.registers.register_types import NO_BALLOT
+from quorate.values.registers.registers import encode_register, trace_in
+from quorate.values.transactions.traces import ACROSS_BUCKETS, ANY
 
 NAMES_SHOWN_MAX: Final = 20
 

@@ -25,8 +25,8 @@ from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.data.bucket import changed, property_texts
 from quorate.cli.membership.transfers import watch_plan
 from quorate.dynamo.ring.buckets import DEFAULTS, NOTHING_SET, BucketSettings, BucketTable
-from quorate.node.indexes.declarations import IndexTable
-from quorate.node.users.users import DIGEST_BYTES, SALT_BYTES, PasswordHash, UserChange, Users
+from quorate.metadata.users import DIGEST_BYTES, SALT_BYTES, PasswordHash, UserChange, Users
+from quorate.values.indexes.declarations import IndexTable
 
 _QUORUM: Final = ("n", "r", "w")
 _OTHERS: Final = ("conflicts", "ttl", "durability", "strict")

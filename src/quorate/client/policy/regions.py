@@ -23,7 +23,7 @@ from quorate.client.wire.protocol import Command, Safety
 from quorate.client.wire.ring_reply import Placement
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.schemes import TOGETHER
-from quorate.node.membership.regions import bits_of
+from quorate.metadata.placement.regions import bits_of
 
 
 class Measured(Protocol):

@@ -42,8 +42,8 @@ from quorate.client.wire.ring_reply import Placement
 from quorate.dynamo.ring.buckets import default_properties
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.schemes import placed_like
+from quorate.metadata.placement.regions import RegionalLists, nodes_of_largest, regions_of
 from quorate.net.address import split_address
-from quorate.node.membership.regions import RegionalLists, nodes_of_largest, regions_of
 
 _BALANCE: Final = 8
 FAR_MS: Final = 100

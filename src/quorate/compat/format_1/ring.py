@@ -21,9 +21,9 @@ from quorate.compat.levels import FORMAT_1_LEVEL
 from quorate.compat.rings import migrated_ring, with_rings
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.ring import Ring
-from quorate.node.membership.metadata import of_value
-from quorate.node.membership.paxos.ledger import LedgerState
-from quorate.node.membership.paxos.protocol import RingValue
+from quorate.metadata.contents import of_value
+from quorate.metadata.paxos.ledger import LedgerState
+from quorate.metadata.paxos.protocol import RingValue
 
 _UNSET = {"conflicts": "siblings", "ttl": 0, "durability": "os", "strict": False}
 """The bucket defaults of format 1, which no command could change."""

@@ -23,13 +23,13 @@ from quorate.compat.rings import migrated_ledger, with_rings
 from quorate.dynamo.ring.schemes import scheme_of
 from quorate.dynamo.store.hint import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
 from quorate.dynamo.versions.record import decode_record, encode_record
-from quorate.node.membership.joint import JointPlacements
-from quorate.node.membership.metadata import ClusterMetadata, of_value
-from quorate.node.membership.paxos.ledger import LedgerState
-from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.tombstones.stamps import make_stamp
-from quorate.node.versions.algebra import sync
+from quorate.metadata.contents import ClusterMetadata, of_value
+from quorate.metadata.paxos.ledger import LedgerState
+from quorate.metadata.paxos.protocol import RingValue
+from quorate.metadata.placement.joint import JointPlacements
+from quorate.replica.tombstones.stamps import make_stamp
 from quorate.storage.envelope import digest_of, pack, unpack
+from quorate.values.versions.algebra import sync
 
 LEDGER_KEY: Final = b"ring"
 END: Final = b"\xff" * 4

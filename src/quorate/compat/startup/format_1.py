@@ -26,8 +26,8 @@ from quorate.base.errors import PeerError, StartupError, StorageError
 from quorate.base.ports import Engine, Space, Witness
 from quorate.compat.format_1.ring import has_derived_key, with_secret
 from quorate.compat.format_1.store import END, LEDGER_KEY, change_stored_rings, convert_store, ledger_of
-from quorate.node.membership.metadata import of_value
-from quorate.node.membership.paxos.protocol import RingValue
+from quorate.metadata.contents import of_value
+from quorate.metadata.paxos.protocol import RingValue
 from quorate.server.cluster.cluster_file import (
     ClusterFile,
     OwnAddresses,

@@ -6,7 +6,7 @@ of them running keeps its directory as it is, and can be started with the old re
 1. Everything that can refuse the migration is checked, without writing.
 2. identity.json gets the newest format, so every earlier release refuses the directory while it is half migrated.
 3. A store of data format 1 is converted (`format_1`), and the cluster file is written with its migrated ring.
-4. The node opens its store, and migrates the ring and the vote there (`node.membership.current_ring`, by
+4. The node opens its store, and migrates the ring and the vote there (`metadata.current_ring`, by
    `compat.rings`).
 5. identity.json gets the level of that ring (`server.process`).
 
@@ -34,11 +34,11 @@ from quorate.base.feature_level import FEATURE_LEVEL_MIN, UPGRADE_ADVICE
 from quorate.compat.levels import FIRST_LEVEL
 from quorate.compat.rings import misread_buckets
 from quorate.compat.startup import format_1
+from quorate.metadata.plans.losses import listed
+from quorate.metadata.secrets import KEY_BYTES, id_of_key
 from quorate.net.address import split_address
 from quorate.net.framing import frame_header
 from quorate.net.handshake import CANDIDATE, MAGIC, NONCE_BYTES, HandshakeRefused
-from quorate.node.membership.plans.losses import listed
-from quorate.node.membership.secrets import KEY_BYTES, id_of_key
 from quorate.server.cluster.cluster_file import ClusterFile, read_cluster_file, stored_cluster_file, write_cluster_file
 from quorate.server.cluster.identity import given_cluster, identify
 from quorate.server.configuration import NodeConfiguration

@@ -31,9 +31,9 @@ from quorate.data.tables.stream_search import StreamSearch
 from quorate.data.tables.table import DESCRIPTION_KEY, Table, bucket_of
 from quorate.data.tables.values import Item
 from quorate.dynamo.ring.transition import staged
-from quorate.node.buckets.table_names import BUCKET_PREFIX, TOKEN_BUCKET
-from quorate.node.membership.regions import nodes_of_largest
-from quorate.node.store import Admin, Store
+from quorate.interface.store import Admin, Store
+from quorate.metadata.placement.regions import nodes_of_largest
+from quorate.metadata.table_names import BUCKET_PREFIX, TOKEN_BUCKET
 
 _LEASES_MAX: Final = 2_500
 _BUCKET_ATTEMPTS: Final = 20

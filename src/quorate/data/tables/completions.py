@@ -35,7 +35,7 @@ from quorate.data.tables.limits import TOKEN_TTL_MS
 from quorate.data.tables.storage import encode, load, store
 from quorate.data.tables.values import SETS, kind_of
 from quorate.data.tables.writes import Write, Written
-from quorate.node.buckets.table_names import TOKEN_BUCKET
+from quorate.metadata.table_names import TOKEN_BUCKET
 
 COMPLETIONS_BYTES_MAX: Final = 16 * KIB
 """The limit on the completion records of one item. It holds about 350 with empty replies."""

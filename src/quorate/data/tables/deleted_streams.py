@@ -25,8 +25,8 @@ from quorate.data.session import Session
 from quorate.data.tables import limits, streams
 from quorate.data.tables.storage import TABLES, decoded, load, store, transact, trusted
 from quorate.data.tables.table import DESCRIPTION_KEY, Stream, Table, bucket_of
-from quorate.node.buckets.table_names import BUCKET_PREFIX
-from quorate.node.store import KeysRequest
+from quorate.interface.store import KeysRequest
+from quorate.metadata.table_names import BUCKET_PREFIX
 
 BUCKET: Final = BUCKET_PREFIX
 """No table has this bucket, and a right to a prefix of its name includes every table."""

@@ -19,10 +19,10 @@ from quorate.data.tables.key_ranges import KeyRange
 from quorate.data.tables.storage import Undecoded
 from quorate.data.tables.table import CREATING_UNTIL, Index, Table
 from quorate.data.tables.values import Item, Value, comparable, item_size
-from quorate.node.indexes import declarations
-from quorate.node.indexes.item_keys import term_of
-from quorate.node.indexes.queries import IndexesDocument, IndexRange
-from quorate.node.store import Store
+from quorate.interface.index_queries import IndexesDocument, IndexRange
+from quorate.interface.store import Store
+from quorate.values.indexes import declarations
+from quorate.values.indexes.item_keys import term_of
 
 
 def _declaration(index: Index) -> declarations.Index:

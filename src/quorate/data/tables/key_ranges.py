@@ -9,7 +9,7 @@ from quorate.data.tables.errors import invalid, invalid_parameter
 from quorate.data.tables.expressions.syntax import Call, Constant, Node, Path
 from quorate.data.tables.table import SORT_SEPARATOR, Index, KeySchema, Table, check_key_value
 from quorate.data.tables.values import Value, comparable
-from quorate.node.indexes.item_keys import PART_END, escaped
+from quorate.values.indexes.item_keys import PART_END, escaped
 
 _MIRRORED: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _INVALID: Final = "Invalid condition in KeyConditionExpression: "

@@ -29,8 +29,8 @@ from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.storage import ITEMS, load, transact
 from quorate.data.tables.table import Table
 from quorate.data.tables.values import Item
-from quorate.node.crdt.changes import IF_ABSENT
-from quorate.node.requests import PutRequest
+from quorate.values.elements.changes import IF_ABSENT
+from quorate.values.requests import PutRequest
 
 IN_DOUBT_MAX: Final = 10_000
 """The most in-doubt writes that a node remembers. Further ones get their records only if their clients retry."""

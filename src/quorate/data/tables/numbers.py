@@ -8,7 +8,7 @@ from typing import Final
 
 from quorate.data.tables.errors import invalid
 from quorate.data.tables.limits import DIGITS_MAX
-from quorate.node.indexes.item_keys import EXPONENT_MAX, EXPONENT_MIN
+from quorate.values.indexes.item_keys import EXPONENT_MAX, EXPONENT_MIN
 
 _NUMBER: Final = re.compile(r"([+-]?)([0-9]*+)(?:\.([0-9]*+))?(?:[eE]([+-]?)0*?([0-9]{1,18}))?")
 _NOT_NUMERIC: Final = "The parameter cannot be converted to a numeric value"

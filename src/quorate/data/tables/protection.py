@@ -12,7 +12,7 @@ from quorate.data.fan_out import for_each
 from quorate.data.session import Session
 from quorate.data.tables.storage import TABLES, trusted
 from quorate.data.tables.table import DESCRIPTION_KEY, Table
-from quorate.node.buckets.table_names import BUCKET_PREFIX
+from quorate.metadata.table_names import BUCKET_PREFIX
 
 
 async def check_deletion(session: Session, buckets: Iterable[bytes]) -> None:

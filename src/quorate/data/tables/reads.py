@@ -17,7 +17,7 @@ from quorate.data.tables.table import Index, Table
 from quorate.data.tables.values import Item, item_size
 from quorate.data.transactions.runner import atomically
 from quorate.dynamo.requests import GetResult
-from quorate.node.store import KeysRequest
+from quorate.interface.store import KeysRequest
 
 
 class Source(Protocol):

@@ -19,8 +19,8 @@ from quorate.data.tables.table import JSON_TYPE, Table
 from quorate.data.tables.values import Item
 from quorate.data.transactions.runner import atomically
 from quorate.dynamo.requests import GetResult
-from quorate.node.requests import PutRequest
-from quorate.node.users.users import EVERYTHING
+from quorate.metadata.users import EVERYTHING
+from quorate.values.requests import PutRequest
 
 T = TypeVar("T")
 

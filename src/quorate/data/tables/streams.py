@@ -23,7 +23,7 @@ from quorate.data.tables.errors import TableError, not_found
 from quorate.data.tables.storage import decoded, encode, load, store
 from quorate.data.tables.table import Stream, Table
 from quorate.data.tables.values import Item, item_size
-from quorate.node.indexes.item_keys import ordered
+from quorate.values.indexes.item_keys import ordered
 
 PAGE_POSITIONS: Final = 1_000
 """The positions that each page spans. No page can hold that many records."""

@@ -24,9 +24,9 @@ from quorate.base.limits import BUCKET_NAME_BYTES_MAX
 from quorate.data.tables import limits
 from quorate.data.tables.errors import INVALID_PARAMETER, IndexMismatch, Mismatch, invalid, invalid_parameter
 from quorate.data.tables.values import ITEM_TOO_LARGE, Item, Value, item_size, kind_of, value_size
-from quorate.node.buckets.table_names import BUCKET_PREFIX
-from quorate.node.indexes.item_keys import ordered
-from quorate.node.transactions.intent_types import KeyName
+from quorate.metadata.table_names import BUCKET_PREFIX
+from quorate.values.indexes.item_keys import ordered
+from quorate.values.intent_types import KeyName
 
 DESCRIPTION_KEY: Final = b"table"
 CREATING_UNTIL: Final = "CreatingUntilMs"

@@ -28,7 +28,7 @@ from quorate.data.tables.expressions.evaluation import holds
 from quorate.data.tables.expressions.syntax import Call, Constant, Path
 from quorate.data.tables.table import CREATING_UNTIL, Index, Table
 from quorate.data.tables.values import Item, item_size
-from quorate.node.store import Store
+from quorate.interface.store import Store
 
 _REST_FACTOR: Final = 9
 """A step is followed by a rest of this many times its length. Passes that are under way together rest longer."""

@@ -14,7 +14,7 @@ from quorate.base.steps import Divided
 from quorate.data.tables.errors import INVALID_PARAMETER, TableError, invalid, invalid_parameter
 from quorate.data.tables.limits import ATTRIBUTE_NAME_BYTES_MAX, NESTING_MAX
 from quorate.data.tables.numbers import canonical, size_of_number
-from quorate.node.indexes.item_keys import ordered
+from quorate.values.indexes.item_keys import ordered
 
 Value = dict[str, Any]
 Item = dict[str, Value]

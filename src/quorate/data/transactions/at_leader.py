@@ -1,4 +1,4 @@
-"""Both ends of a transaction that runs at the leader of its keys' replica group (`node.groups.programs`).
+"""Both ends of a transaction that runs at the leader of its keys' replica group (`node.consistent.groups.programs`).
 
 The client's node calls `send_program`. The leader runs the operations with `run_program`, on a workspace that changes
 its records directly. Whatever the leader declines goes through `runner`.
@@ -18,10 +18,10 @@ from quorate.data.session import Operation, Session
 from quorate.data.transactions.in_doubt import InDoubtCommit
 from quorate.data.workspaces.workspace import Fetched, Workspace
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
-from quorate.node.pages.page_set import PageSet
-from quorate.node.requests import PutRequest
-from quorate.node.store import KeyStore
-from quorate.node.transactions.protocol import LeaderKeys
+from quorate.interface.store import KeyStore
+from quorate.values.pages.page_set import PageSet
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import LeaderKeys
 
 T = TypeVar("T")
 

@@ -1,7 +1,7 @@
 """The attempts at one transaction: how it reads, how it commits, and when it gives up.
 
 The first attempt starts from speculative reads of local copies, which only a commit or `confirm` validates. After a
-lost race, the transaction takes a ticket, and locks its keys as it reads them (`node.transactions.lock_table`). The
+lost race, the transaction takes a ticket, and locks its keys as it reads them (`node.consistent.lock_table`). The
 oldest ticket goes first, so no transaction starves.
 """
 
@@ -23,9 +23,9 @@ from quorate.data.transactions.in_doubt import InDoubtCommit
 from quorate.data.workspaces.workspace import Workspace
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Context
-from quorate.node.requests import PutRequest
-from quorate.node.transactions.intent_types import Step
-from quorate.node.transactions.protocol import WRITE, CommitRequest, CommitResult, primary_of
+from quorate.values.intent_types import Step
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import WRITE, CommitRequest, CommitResult, primary_of
 
 T = TypeVar("T", bound=PutResult | CommitResult)
 
@@ -209,7 +209,7 @@ class Attempts:
         return result
 
     async def write_all(self, writes: Sequence[PutRequest], reads: Mapping[Key, Context]) -> CommitResult:
-        """Commit a transaction that has used several keys (`node.transactions.protocol`)."""
+        """Commit a transaction that has used several keys (`values.transactions.protocol`)."""
         is_labelled = self._session.resolve_ms and not self._session.commit_record_suffices
         result = await (self._commit_labelled if is_labelled else self._commit)(writes, reads)
         if result.done:

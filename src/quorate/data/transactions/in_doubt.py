@@ -1,8 +1,8 @@
 """Finds out whether a commit that got no answer took effect.
 
-The commit has a label, and leaves a completion record in its register (`node.consensus.completions`). An *inquiry* is a
-write with the same label and a condition that never holds. It gets the commit's reply if that record exists. Otherwise
-it leaves a record of its own, which stops the commit if it is still in flight.
+The commit has a label, and leaves a completion record in its register (`values.registers.completions`). An *inquiry* is
+a write with the same label and a condition that never holds. It gets the commit's reply if that record exists.
+Otherwise it leaves a record of its own, which stops the commit if it is still in flight.
 
 Repeating the commit instead could make a pop take an element long after its client has left.
 """
@@ -16,8 +16,8 @@ from quorate.base.failure import Failure
 from quorate.data.database import Database
 from quorate.data.session import Session
 from quorate.dynamo.requests import PutResult
-from quorate.node.consensus import completions
-from quorate.node.requests import PutRequest
+from quorate.values.registers import completions
+from quorate.values.requests import PutRequest
 
 _ASK_AFTER_MS: Final = 100
 _ASK_AFTER_MS_MAX: Final = 1_000

@@ -14,7 +14,7 @@ from quorate.data.keys import Key
 from quorate.data.session import Session, size_of
 from quorate.data.workspaces.workspace import Workspace
 from quorate.dynamo.requests import GetResult
-from quorate.node.versions.results import got
+from quorate.values.plain.results import got
 
 S = TypeVar("S", bound=Session)
 

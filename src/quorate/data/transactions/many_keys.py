@@ -29,9 +29,9 @@ from quorate.data.transactions.attempts import CONTENDED, Attempts
 from quorate.data.transactions.runner import atomically
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Context
-from quorate.node.crdt.changes import DELETE, IF_UNCHANGED
-from quorate.node.requests import PutRequest
-from quorate.node.users.users import EVERYTHING
+from quorate.metadata.users import EVERYTHING
+from quorate.values.elements.changes import DELETE, IF_UNCHANGED
+from quorate.values.requests import PutRequest
 
 T = TypeVar("T")
 Take = Callable[[Key, GetResult], None]

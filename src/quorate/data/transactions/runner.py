@@ -21,9 +21,9 @@ from quorate.data.transactions.in_doubt import InDoubtCommit
 from quorate.data.workspaces.workspace import Fetched, Workspace
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Context
-from quorate.node.requests import PutRequest
-from quorate.node.transactions.protocol import CommitResult
-from quorate.node.users.users import EVERYTHING
+from quorate.metadata.users import EVERYTHING
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import CommitResult
 
 T = TypeVar("T")
 S = TypeVar("S", bound=Session)

@@ -19,7 +19,7 @@ from quorate.data.ttls import TTL_MS_MAX, string_put
 from quorate.data.typed import typed_reads
 from quorate.data.typed.typed_values import as_typed_put, is_typed, siblings_of
 from quorate.data.types import generic, strings
-from quorate.node.crdt.changes import ALWAYS, IF_ABSENT
+from quorate.values.elements.changes import ALWAYS, IF_ABSENT
 
 _MAGIC: Final = b"QUORATE1"
 _CHECKSUM_BYTES: Final = 8

@@ -31,12 +31,12 @@ from quorate.data.types.streams.stored import ENTRIES, HEAD
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
 from quorate.dynamo.versions.record import Context, Element, Elements, Sibling
-from quorate.node.crdt.changes import CONTINUED, NOT_CONTINUED, Change, only_if_continued
-from quorate.node.crdt.elements import EXPIRY, LIST, STREAM
-from quorate.node.pages import layout
-from quorate.node.pages.members import Members
-from quorate.node.requests import PutRequest
-from quorate.node.retries.operations import FORGOTTEN
+from quorate.values.collections.members import Members
+from quorate.values.elements.changes import CONTINUED, NOT_CONTINUED, Change, only_if_continued
+from quorate.values.elements.elements import EXPIRY, LIST, STREAM
+from quorate.values.pages import layout
+from quorate.values.plain.operations import FORGOTTEN
+from quorate.values.requests import PutRequest
 
 _PART_MEMBERS: Final = 4_096
 _PART_BYTES: Final = MIB

@@ -29,9 +29,9 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Context, Elements
-from quorate.node.crdt.changes import IF_UNCHANGED
-from quorate.node.requests import FIRST_ATTEMPT, PutRequest
-from quorate.node.retries.operations import AGE_ASSUMED, FORGOTTEN, age_of
+from quorate.values.elements.changes import IF_UNCHANGED
+from quorate.values.plain.operations import AGE_ASSUMED, FORGOTTEN, age_of
+from quorate.values.requests import FIRST_ATTEMPT, PutRequest
 
 _EXPIRY_SLACK_MS: Final = 5_000
 """Tolerance for comparing expiries. A TTL is rounded to seconds, and counts from the arrival of its attempt."""

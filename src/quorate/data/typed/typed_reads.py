@@ -12,8 +12,8 @@ from quorate.data.paged_reads import as_one_value, size_in_pages
 from quorate.data.session import Session
 from quorate.data.typed.typed_values import as_sibling
 from quorate.dynamo.requests import GetResult, PutResult
-from quorate.node.requests import PutRequest
-from quorate.node.store import KeysPage
+from quorate.interface.store import KeysPage
+from quorate.values.requests import PutRequest
 
 
 async def as_typed_value(session: Session, key: Key, found: GetResult) -> GetResult:

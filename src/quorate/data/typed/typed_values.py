@@ -27,8 +27,9 @@ from quorate.data.typed import long_json
 from quorate.data.types.streams import documents as streams
 from quorate.dynamo.requests import Collection, GetResult
 from quorate.dynamo.versions.record import Sibling
-from quorate.node.crdt.changes import ASSIGN, CLEAR, IF_UNCHANGED, Change
-from quorate.node.crdt.elements import (
+from quorate.storage.element_types import Elements, ElementValue, Expiry
+from quorate.values.elements.changes import ASSIGN, CLEAR, IF_UNCHANGED, Change
+from quorate.values.elements.elements import (
     EXPIRY,
     HASH,
     HYPERLOGLOG,
@@ -42,9 +43,8 @@ from quorate.node.crdt.elements import (
     value_of,
     values,
 )
-from quorate.node.expiry import fields
-from quorate.node.requests import PutRequest
-from quorate.storage.element_types import Elements, ElementValue, Expiry
+from quorate.values.expiry import fields
+from quorate.values.requests import PutRequest
 
 MEDIA_TYPES: Final = {
     HASH: "application/vnd.quorate.hash+json",

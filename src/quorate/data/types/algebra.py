@@ -16,9 +16,9 @@ from quorate.data.session import Operation, Session, size_of
 from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.types import elements, in_place
 from quorate.dynamo.requests import GetResult
-from quorate.node.pages import layout
-from quorate.node.pages.members import Members
 from quorate.storage.element_types import Elements
+from quorate.values.collections.members import Members
+from quorate.values.pages import layout
 
 V = TypeVar("V")
 ReadEarlier = Mapping[Key, list[Elements]]

@@ -17,7 +17,7 @@ from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.ttls import BUCKET
 from quorate.data.types import strings
-from quorate.node.requests import PutRequest
+from quorate.values.requests import PutRequest
 
 BITS_NEED: Final = "changes of bits need"
 _CHUNK_BYTES: Final = 1 << 20

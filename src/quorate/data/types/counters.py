@@ -6,9 +6,9 @@ from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.ttls import BUCKET
 from quorate.data.types import elements
-from quorate.node.crdt.changes import ADD, Change
-from quorate.node.crdt.elements import COUNTER
-from quorate.node.requests import PutRequest
+from quorate.values.elements.changes import ADD, Change
+from quorate.values.elements.elements import COUNTER
+from quorate.values.requests import PutRequest
 
 
 async def add(session: Session, key: Key, amount: float, expiry_ms: int = BUCKET) -> int | bytes:

@@ -27,12 +27,12 @@ from quorate.data.session import Failed, Session, size_of
 from quorate.data.transactions import many_keys
 from quorate.data.ttls import BUCKET
 from quorate.dynamo.requests import GetResult, Outcome, Outcomes
-from quorate.node.crdt.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change
-from quorate.node.crdt.elements import COUNTER, EXPIRY, value_of, values
-from quorate.node.pages import layout
-from quorate.node.pages.members import TOO_MUCH, Members, PagedMembers
-from quorate.node.requests import PutRequest
 from quorate.storage.element_types import Elements, ElementValue
+from quorate.values.collections.members import TOO_MUCH, Members, PagedMembers
+from quorate.values.elements.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change
+from quorate.values.elements.elements import COUNTER, EXPIRY, value_of, values
+from quorate.values.pages import layout
+from quorate.values.requests import PutRequest
 
 T = TypeVar("T")
 

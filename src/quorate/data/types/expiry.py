@@ -9,8 +9,8 @@ from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Failed, Session
 from quorate.data.ttls import TTL_MS_MAX
 from quorate.data.types import elements, generic, strings
-from quorate.node.crdt.changes import ALWAYS
-from quorate.node.store import ExpiryRequest
+from quorate.interface.store import ExpiryRequest
+from quorate.values.elements.changes import ALWAYS
 
 
 async def get(session: Session, key: Key) -> int | None:

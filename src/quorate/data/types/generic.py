@@ -22,13 +22,13 @@ from quorate.data.ttls import BUCKET, NEVER, string_put
 from quorate.data.types import lists, strings
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, Context
-from quorate.node.crdt.changes import ALWAYS, ASSIGN, CLEAR, DELETE, IF_ABSENT, ONLY_IF_ABSENT, Change, new_string
-from quorate.node.crdt.elements import EXPIRY, HASH, LIST, STREAM, TYPE_NAMES
-from quorate.node.expiry.fields import assignments
-from quorate.node.pages.adoption import Builder
-from quorate.node.pages.layout import roots_of
-from quorate.node.requests import PutRequest
-from quorate.node.users.users import EVERYTHING
+from quorate.metadata.users import EVERYTHING
+from quorate.values.elements.changes import ALWAYS, ASSIGN, CLEAR, DELETE, IF_ABSENT, ONLY_IF_ABSENT, Change, new_string
+from quorate.values.elements.elements import EXPIRY, HASH, LIST, STREAM, TYPE_NAMES
+from quorate.values.expiry.fields import assignments
+from quorate.values.pages.adoption import Builder
+from quorate.values.pages.layout import roots_of
+from quorate.values.requests import PutRequest
 
 _DELETE_ATTEMPTS_MAX: Final = 100
 _DELETE_RETRY_MS: Final = 50

@@ -16,8 +16,8 @@ from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import elements, sorted_sets
-from quorate.node.crdt.elements import SORTED_SET, value_of
-from quorate.node.crdt.sorted_sets import Entry, Place
+from quorate.values.collections.sorted_sets import Entry, Place
+from quorate.values.elements.elements import SORTED_SET, value_of
 
 LONGITUDE_MAX: Final = 180.0
 LATITUDE_MAX: Final = 85.05112878

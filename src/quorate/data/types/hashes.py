@@ -12,11 +12,11 @@ from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.ttls import BUCKET, NEVER
 from quorate.data.types import elements
-from quorate.node.crdt.changes import ADDED, ASSIGN, IF_ABSENT, REMOVE, Change
-from quorate.node.crdt.elements import HASH, value_of, values
-from quorate.node.expiry import fields as ttls
-from quorate.node.requests import PutRequest
 from quorate.storage.element_types import Elements
+from quorate.values.elements.changes import ADDED, ASSIGN, IF_ABSENT, REMOVE, Change
+from quorate.values.elements.elements import HASH, value_of, values
+from quorate.values.expiry import fields as ttls
+from quorate.values.requests import PutRequest
 
 T = TypeVar("T")
 

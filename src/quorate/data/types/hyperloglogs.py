@@ -11,8 +11,8 @@ from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import elements
 from quorate.dynamo.requests import GetResult
-from quorate.node.crdt.changes import RAISE, Change
-from quorate.node.crdt.elements import HYPERLOGLOG, greatest_bytes, value_of
+from quorate.values.elements.changes import RAISE, Change
+from quorate.values.elements.elements import HYPERLOGLOG, greatest_bytes, value_of
 
 
 async def add(session: Session, key: Key, elements: list[bytes]) -> bool:

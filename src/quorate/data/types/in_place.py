@@ -29,8 +29,9 @@ from quorate.data.ttls import BUCKET
 from quorate.data.types import elements
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record_types import VersionVector
-from quorate.node.crdt import seen
-from quorate.node.crdt.changes import (
+from quorate.storage.element_types import Elements
+from quorate.values.crdt import seen
+from quorate.values.elements.changes import (
     ASSIGN,
     CHANGED,
     DELETE,
@@ -41,11 +42,10 @@ from quorate.node.crdt.changes import (
     RESCORE,
     Change,
 )
-from quorate.node.crdt.elements import EXPIRY
-from quorate.node.leases.lease_table import needs_lease
-from quorate.node.pages.adoption import Adoption
-from quorate.node.requests import PutRequest
-from quorate.storage.element_types import Elements
+from quorate.values.elements.elements import EXPIRY
+from quorate.values.leased_writes import needs_lease
+from quorate.values.pages.adoption import Adoption
+from quorate.values.requests import PutRequest
 
 _ATTEMPTS_MIN: Final = 3
 """Make this many attempts even if they exceed the time limit."""

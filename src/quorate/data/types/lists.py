@@ -24,11 +24,11 @@ from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically, read_modify_write
 from quorate.data.types import elements
 from quorate.dynamo.versions.record import Element, Elements
-from quorate.node.crdt.changes import ASSIGN, REMOVE, Change
-from quorate.node.crdt.elements import LIST, LIST_MIDDLE, values
-from quorate.node.pages.members import Members
-from quorate.node.requests import PutRequest
-from quorate.node.store import Store
+from quorate.interface.store import Store
+from quorate.values.collections.members import Members
+from quorate.values.elements.changes import ASSIGN, REMOVE, Change
+from quorate.values.elements.elements import LIST, LIST_MIDDLE, values
+from quorate.values.requests import PutRequest
 
 T = TypeVar("T")
 LISTS_NEED: Final = "lists need"

@@ -19,8 +19,8 @@ from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import elements
 from quorate.dynamo.requests import Outcome
-from quorate.node.crdt.changes import REMOVE, Change
-from quorate.node.pages.members import Members
+from quorate.values.collections.members import Members
+from quorate.values.elements.changes import REMOVE, Change
 
 T = TypeVar("T")
 Choose = Callable[[Members, Set[bytes]], dict[bytes, T]]

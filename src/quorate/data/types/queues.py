@@ -27,10 +27,10 @@ from quorate.data.types import elements, expiry, lists, sets, sorted_sets
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import Context
-from quorate.node.crdt.changes import ASSIGN, IF_ABSENT, REMOVE, Change
-from quorate.node.crdt.elements import EXPIRY, LIST, SET, SORTED_SET, score_of, value_of
-from quorate.node.requests import PutRequest
 from quorate.storage.element_types import Element, Elements
+from quorate.values.elements.changes import ASSIGN, IF_ABSENT, REMOVE, Change
+from quorate.values.elements.elements import EXPIRY, LIST, SET, SORTED_SET, score_of, value_of
+from quorate.values.requests import PutRequest
 
 _RETRY_MS: Final = 200
 _RESTORED_PER_STEP: Final = 32

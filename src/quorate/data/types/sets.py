@@ -9,10 +9,10 @@ from quorate.data import moves, slices
 from quorate.data.keys import Key, check_element_name
 from quorate.data.session import Session
 from quorate.data.types import algebra, elements, in_place, pops
-from quorate.node.crdt.changes import ADDED, ASSIGN, Change
-from quorate.node.crdt.elements import SET, values
-from quorate.node.pages.members import Members
 from quorate.storage.element_types import Elements, ElementValue
+from quorate.values.collections.members import Members
+from quorate.values.elements.changes import ADDED, ASSIGN, Change
+from quorate.values.elements.elements import SET, values
 
 
 async def members(session: Session, key: Key) -> list[bytes]:

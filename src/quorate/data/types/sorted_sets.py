@@ -19,8 +19,11 @@ from quorate.data.transactions.runner import atomically_if_possible, read_modify
 from quorate.data.ttls import BUCKET
 from quorate.data.types import algebra, elements, in_place, pops
 from quorate.dynamo.requests import GetResult
-from quorate.node.crdt import rescoring
-from quorate.node.crdt.changes import (
+from quorate.storage.element_types import Elements, ElementValue
+from quorate.values.collections.members import Members, PagedMembers
+from quorate.values.collections.sorted_sets import Entry, PagedSortedSet, Place, SortedSet
+from quorate.values.elements import rescoring
+from quorate.values.elements.changes import (
     ADD,
     ADDED,
     ALWAYS,
@@ -34,12 +37,9 @@ from quorate.node.crdt.changes import (
     RESCORE,
     Change,
 )
-from quorate.node.crdt.elements import SET, SORTED_SET, amount_in, amounts_in, score_in, score_of, value_of
-from quorate.node.crdt.rescoring import Aggregate, total
-from quorate.node.crdt.sorted_sets import Entry, PagedSortedSet, Place, SortedSet
-from quorate.node.pages.layout import SCORE_BYTES
-from quorate.node.pages.members import Members, PagedMembers
-from quorate.storage.element_types import Elements, ElementValue
+from quorate.values.elements.elements import SET, SORTED_SET, amount_in, amounts_in, score_in, score_of, value_of
+from quorate.values.elements.rescoring import Aggregate, total
+from quorate.values.pages.layout import SCORE_BYTES
 
 T = TypeVar("T")
 

@@ -20,7 +20,7 @@ from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.types import elements, hashes, lists, sorted_sets, strings
-from quorate.node.crdt.elements import LIST, SET, SORTED_SET, values
+from quorate.values.elements.elements import LIST, SET, SORTED_SET, values
 
 T = TypeVar("T")
 

@@ -24,10 +24,10 @@ from quorate.data.ttls import BUCKET, expiry_after, string_put
 from quorate.data.types import elements
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Sibling
-from quorate.node.crdt.changes import ALWAYS, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, IF_PRESENT, KEEP, Change, patch
-from quorate.node.crdt.elements import COUNTER, EXPIRY, NUMBER_TYPE
-from quorate.node.requests import PutRequest
-from quorate.node.store import KeyStore
+from quorate.interface.store import KeyStore
+from quorate.values.elements.changes import ALWAYS, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, IF_PRESENT, KEEP, Change, patch
+from quorate.values.elements.elements import COUNTER, EXPIRY, NUMBER_TYPE
+from quorate.values.requests import PutRequest
 
 _TAKES_MAX: Final = 10
 """How often GETDEL tries again after another client has taken the value first."""

@@ -21,15 +21,15 @@ from quorate.data.ttls import BUCKET, expiry_after, string_put
 from quorate.data.workspaces.element_list import ElementList
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Element, Elements, Record
-from quorate.node.crdt.changes import ADOPT, ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
-from quorate.node.crdt.elements import COUNTER, EXPIRY
-from quorate.node.expiry.fields import assignments
-from quorate.node.expiry.key_epochs import lives
-from quorate.node.pages.layout import ELEMENT_BYTES, size_of
-from quorate.node.pages.members import TOO_MUCH, Members, PagedMembers
-from quorate.node.pages.page_set import PageSet
-from quorate.node.requests import PutRequest
-from quorate.node.versions.results import got, record_of
+from quorate.values.collections.members import TOO_MUCH, Members, PagedMembers
+from quorate.values.elements.changes import ADOPT, ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
+from quorate.values.elements.elements import COUNTER, EXPIRY
+from quorate.values.expiry.fields import assignments
+from quorate.values.expiry.key_epochs import lives
+from quorate.values.pages.layout import ELEMENT_BYTES, size_of
+from quorate.values.pages.page_set import PageSet
+from quorate.values.plain.results import got, record_of
+from quorate.values.requests import PutRequest
 
 _READ_PER_STEP: Final = 2_048
 

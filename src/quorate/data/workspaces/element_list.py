@@ -14,10 +14,10 @@ from typing import Final
 
 from quorate.base.limits import ELEMENTS_BYTES_MAX, ELEMENTS_MAX
 from quorate.dynamo.versions.record import Element, Elements, Record
-from quorate.node.crdt.changes import CLEAR, EXCHANGE, Change
-from quorate.node.crdt.elements import EXPIRY, elements_of, value_elements
-from quorate.node.expiry.fields import without_expired_fields
-from quorate.node.requests import PutRequest
+from quorate.values.elements.changes import CLEAR, EXCHANGE, Change
+from quorate.values.elements.elements import EXPIRY, elements_of, value_elements
+from quorate.values.expiry.fields import without_expired_fields
+from quorate.values.requests import PutRequest
 
 ELEMENTS_MIN: Final = 32
 """A collection with fewer elements is cheaper to copy than to edit in place."""

@@ -1,7 +1,7 @@
 """A workspace holds copies of a transaction's keys. Operations use it in place of the node.
 
-It answers immediately, with the code that replicas use (`node.consensus.register_values`), so a command means the same
-inside a transaction as outside. Its clock stands still. `versions` and `writes` are all that a commit needs.
+It answers immediately, with the code that replicas use (`values.registers.register_values`), so a command means the
+same inside a transaction as outside. Its clock stands still. `versions` and `writes` are all that a commit needs.
 """
 
 from __future__ import annotations
@@ -26,17 +26,7 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.record import Actor, Context, Element, Record
-from quorate.node.consensus.register_values import RegisterValue
-from quorate.node.crdt.changes import ASSIGN, IF_UNCHANGED, Change, adopts, is_long
-from quorate.node.crdt.elements import EXPIRY, value_elements
-from quorate.node.pages.incremental_write import IncrementalWrite
-from quorate.node.pages.layout import is_paged, joined, roots_of
-from quorate.node.pages.long_edits import built_in_steps
-from quorate.node.pages.long_writes import precomputing
-from quorate.node.pages.missing import PagesMissing
-from quorate.node.pages.page_set import PageSet
-from quorate.node.requests import PutRequest
-from quorate.node.store import (
+from quorate.interface.store import (
     ExpiryRequest,
     ExpiryResult,
     HistoryBounds,
@@ -45,9 +35,19 @@ from quorate.node.store import (
     KeyStore,
     Notifications,
 )
-from quorate.node.transactions.protocol import Transactions
-from quorate.node.versions.contexts import context_of
-from quorate.node.versions.write_rules import Rules
+from quorate.values.collections.long_writes import precomputing
+from quorate.values.elements.changes import ASSIGN, IF_UNCHANGED, Change, adopts, is_long
+from quorate.values.elements.elements import EXPIRY, value_elements
+from quorate.values.pages.incremental_write import IncrementalWrite
+from quorate.values.pages.layout import is_paged, joined, roots_of
+from quorate.values.pages.long_edits import built_in_steps
+from quorate.values.pages.missing import PagesMissing
+from quorate.values.pages.page_set import PageSet
+from quorate.values.registers.register_values import RegisterValue
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import Transactions
+from quorate.values.versions.contexts import context_of
+from quorate.values.versions.write_rules import Rules
 
 Lister = Callable[[], Awaitable[list[bytes]]]
 """Lists the names of keys, outside the transaction."""
@@ -208,7 +208,7 @@ class Workspace:
             self._drafts[key] = replace(draft, record=paged, element_list=None, edits=0)
 
     def _precomputing(self, request: PutRequest) -> Iterator[object]:
-        """Compute a long write incrementally (`node.pages.long_writes`). The next put must be that request."""
+        """Compute a long write incrementally (`values.collections.long_writes`). The next put must be that request."""
         key = (request.bucket, request.key)
         if isinstance(self.apply(GetRequest(*key)), Failure):
             return

@@ -26,7 +26,8 @@ OPERATIONS_CHECKED_MAX: Final = 512
 
 
 class Peers:
-    """One node's connections, requests in flight and failure detector. `node.peers.peers.NodePeers` extends it."""
+    """One node's connections, requests in flight and failure detector. `node.common.parts.peers.NodePeers` extends
+    it."""
 
     def __init__(self, ports: Ports, read_only_mode: ReadOnlyMode, view: ClusterView) -> None:
         self._ports = ports

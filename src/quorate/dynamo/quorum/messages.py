@@ -8,15 +8,7 @@ from msgspec import Meta
 
 from quorate.base.failure import Failure
 from quorate.base.limits import CONTEXT_TOKEN_BYTES_MAX
-from quorate.base.ranges import (
-    Body,
-    Count,
-    Hash,
-    Number,
-    ReplicaNumbers,
-    Small,
-    StorageKey,
-)
+from quorate.base.ranges import Body, Count, Hash, Number, ReplicaNumbers, Small, StorageKey
 from quorate.dynamo.requests import GetRequest, GetResult, PlainPutRequest, PutResult
 from quorate.dynamo.versions.record_types import Context
 from quorate.net.codec import weigh_elements
@@ -34,10 +26,10 @@ class Conflict(PeerReply, frozen=True, tag=56):
 
     others: Context
     """Describes the missed versions: the replica's version vector, their latest timestamp, and the ids of the writes
-    that they replaced. The coordinator then sends a second write that replaces them (`node.plain.second_round`)."""
+    that they replaced. The coordinator then sends a second write that replaces them (`values.plain.second_round`)."""
     held: Body = b""
     """For a write to a counter or collection: the replica's record before the write. For a put that overwrote a large
-    collection: a reference to its pages, if its counters do not fit in `others` (`node.pages.conflicts`)."""
+    collection: a reference to its pages, if its counters do not fit in `others` (`values.collections.conflicts`)."""
 
 
 class Write(PeerRequest, frozen=True, tag=1):

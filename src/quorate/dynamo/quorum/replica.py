@@ -42,7 +42,7 @@ def is_current(parts: Parts, member: int, message: PeerRequest, age_ms: float, r
 
 
 class Replica:
-    """Handles reads and writes from coordinators. `node.replica` extends it."""
+    """Handles reads and writes from coordinators. `node.available.replica` extends it."""
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts

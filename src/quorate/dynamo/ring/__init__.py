@@ -4,7 +4,7 @@ Read `ring` first, then `preference`, which derives each partition's replicas fr
 into the tables that requests use. `claim` and `layout` choose the owners. `buckets` defines N, R and W.
 
 A ring is immutable, and placement is a deterministic function of the ring and N. So nodes with the same ring version
-agree on the replicas of every key. The number of partitions never changes. `node.membership` changes the ring.
+agree on the replicas of every key. The number of partitions never changes. `metadata` changes the ring.
 
 Pure modules: `buckets`, `claim`, `layout`, `preference`, `ring`, `schemes`, `transition`, `validation`.
 """

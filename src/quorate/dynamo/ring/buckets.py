@@ -115,7 +115,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def serialised(self) -> bool:
-        """True for `conflicts=none`: consensus decides each write (`node.consensus`)."""
+        """True for `conflicts=none`: consensus decides each write (`values.registers`)."""
         return self.conflicts == "none"
 
     @property

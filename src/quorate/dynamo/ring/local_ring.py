@@ -16,7 +16,7 @@ class Versioned(Protocol):
 
 
 class LocalRing:
-    """A ring that never changes. `node.membership.current_ring.CurrentRing` extends it with membership changes."""
+    """A ring that never changes. `metadata.current_ring.CurrentRing` extends it with membership changes."""
 
     def __init__(self, view: ClusterView) -> None:
         self.view = view

@@ -10,7 +10,7 @@ stages, one version each, so that nodes one version apart still have overlapping
     steady      read and write: after        former replicas drop their data
 
 Only one plan runs at a time. `owners` is always the side that is read, and `members` includes both sides.
-`node.membership.plans` moves a ring through the stages.
+`node.admin.plans` moves a ring through the stages.
 """
 
 from __future__ import annotations
@@ -58,8 +58,9 @@ class Transition(msgspec.Struct, frozen=True):
     stopped: Numbers = []
     """The members that the operator has declared lost. The plan waits neither for them nor for their data."""
     fills_next_first: bool | msgspec.UnsetType = msgspec.UNSET
-    """True if the plan changes which region orders a bucket's commands such as LPOP (`node.leases.first_region`). The
-    new region must first copy the old one's data, because only the old one has seen all those commands."""
+    """True if the plan changes which region orders a bucket's commands such as LPOP
+    (`node.available.leases.first_region`). The new region must first copy the old one's data, because only the old one
+    has seen all those commands."""
 
     @property
     def reads_before(self) -> bool:

@@ -48,7 +48,7 @@ class Placement:
         """The two sides during a membership change, or empty if they are equal. A write needs W replicas on each
         side."""
 
-        # In a cluster with several regions, `node.membership.view` overwrites the following attributes.
+        # In a cluster with several regions, `metadata.view` overwrites the following attributes.
         self.all_replicas = write_replicas
         """The members of all regions that store the partition, in the same order on every node."""
         self.neighbours = self.other_write_replicas
@@ -59,7 +59,7 @@ class Placement:
         """For a `conflicts=none` bucket whose consensus runs in another region: this region's non-voting replicas."""
         self.first_sides: tuple[Replicas, ...] = ()
         """The replicas, before and after any ring change, in the bucket's first region, which grants its leases
-        (`node.leases.first_region`). Empty if only one region stores the bucket."""
+        (`node.available.leases.first_region`). Empty if only one region stores the bucket."""
         self.spans_regions = False
         """True if the read replicas are in more than one region."""
         self.hands_over = False
@@ -84,7 +84,7 @@ class BucketView:
         """The number of replicas that can acknowledge a write."""
         self.strict = properties.strict
         self.converting = False
-        """True while a change of the bucket's `conflicts` setting is under way (`node.buckets.conversion`)."""
+        """True while a change of the bucket's `conflicts` setting is under way (`node.upkeep.buckets.conversion`)."""
         self.read_only = properties.read_only is True
         self.every_region = properties.every_region is True
         """True if a write is acknowledged only when every region has stored it."""
@@ -136,7 +136,7 @@ class BucketView:
 class ClusterView:
     """The members and buckets of the cluster, as this node sees them. `fixed_view` builds one for a fixed ring.
 
-    `node.membership.view.NodeView` extends it with membership changes, regions and deleted buckets.
+    `metadata.view.NodeView` extends it with membership changes, regions and deleted buckets.
     """
 
     def __init__(self, self_number: int, ring: StagedRing) -> None:

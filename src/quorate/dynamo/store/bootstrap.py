@@ -4,10 +4,10 @@ A store that is empty, or was restored to an older state, would falsely answer "
 accepts writes, but answers reads of a partition with `NOT_READY` until it has compared that partition with every
 reachable replica, and with at least N − W + 1 of the others (by default, both). If a needed replica is dead, the
 bootstrap waits until an operator declares it stopped, since it may hold the only copy of a write. A joining node copies
-its partitions in the same way, before reads switch to it (`node.membership.plans.bootstrap`).
+its partitions in the same way, before reads switch to it (`node.upkeep.repair.bootstrap`).
 
 After a power failure, a store may lack its last writes, unless all buckets have `durability=fsync`. Its partitions are
-*suspect*: they bootstrap too, but do not wait for replicas that are down (unlike `node.consensus.votes`).
+*suspect*: they bootstrap too, but do not wait for replicas that are down (unlike `node.consistent.votes`).
 
 A replica that was unreachable also answers `NOT_READY` while a reachable peer still has hints for it. The peer
 reports when it has delivered them. Requests that lack replicas until then are repeated (`Failure.may_pass_within`).
@@ -78,7 +78,7 @@ class Bootstrap:
         """The peers that have hints to deliver to this node."""
         self.held_back: dict[int, bool] = {}
         """The partitions restored from an old copy that may contain deleted values. Anti-entropy skips them, so that
-        those values do not spread (`node.tombstones`)."""
+        those values do not spread (`node.upkeep.tombstones`)."""
         self.introduce: Callable[[int], None] = lambda peer: None
         """Asks a peer whether its store is empty, and for whom it holds hints. The answer goes to `on_state`."""
         self.wake: Callable[[], None] = lambda: None

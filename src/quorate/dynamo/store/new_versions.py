@@ -51,7 +51,7 @@ def limit_siblings(old: Record | None, new: Record) -> None:
 
 
 class NewVersions:
-    """Creates the versions of the puts that this node coordinates. `node.versions.new_versions` extends it."""
+    """Creates the versions of the puts that this node coordinates. `replica.new_versions` extends it."""
 
     def __init__(self, member: int, epochs: Epochs, hybrid_clock: HybridLogicalClock, clock: Clock) -> None:
         self._member = member

@@ -23,7 +23,7 @@ from quorate.storage.record_cache import RecordCache
 
 
 class Storage:
-    """The stores that the paper needs. `node.storage` adds the others."""
+    """The stores that the paper needs. `replica.storage` adds the others."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class Storage:
         self.hybrid_clock = HybridLogicalClock(options.clock_skew_max_ms)
         self.versions = self._open_versions(ports)
         self.first_actor = 0
-        """Identifies the writes that this node accepts while it is cut off from all peers (`node.buckets.lone_spans`):
+        """Identifies the writes that this node accepts while it is cut off from all peers (`replica.lone_spans`):
         their ids in version vectors are at least this. 0 at other times."""
         self.began_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
         self.values = self._open_values(ports)
@@ -71,7 +71,7 @@ class Storage:
         return self._view.discards(key)
 
     def withholds_records(self) -> bool:
-        """True if anti-entropy must pause. Only a subclass ever pauses it (`node.transactions.withheld`)."""
+        """True if anti-entropy must pause. Only a subclass ever pauses it (`replica.registers.withheld`)."""
         return False
 
     def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:

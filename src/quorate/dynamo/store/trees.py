@@ -341,7 +341,8 @@ class Trees:
             if len(digests) >= limit or size_bytes >= STEP_BYTES_MAX:
                 upto = last + b"\x00"
                 break
-            # Leave out malformed keys, which early releases may have stored. `node.tombstones.sweep` reports them.
+            # Leave out malformed keys, which early releases may have stored. `node.upkeep.tombstones.sweep` reports
+            # them.
             digests[key] = self._digest(key, stored) if is_storage_key(key, self.partitions) else 0
             size_bytes += len(stored)
             last = key

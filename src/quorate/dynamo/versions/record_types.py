@@ -4,7 +4,7 @@ The first fields of each struct are the paper's. The later ones serve features i
 reading. Structs are encoded as arrays, so the order of their fields is part of the stored format.
 
 A retried write may be stored several times. These *attempts* share an *operation id*. A later write that replaces one
-attempt *ends* the operation: it lists that id, and readers then ignore the other attempts (`node.retries.attempts`).
+attempt *ends* the operation: it lists that id, and readers then ignore the other attempts (`values.versions.attempts`).
 """
 
 from __future__ import annotations
@@ -75,13 +75,14 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     Tombstones never expire, and reuse this field. While a bucket's `conflicts` mode changes, a tombstone may get an
     earlier `time`, so that it loses to values that the delete has not seen. This field then holds when the delete
-    really happened (`node.buckets.conversion_rules`).
+    really happened (`values.conversion_rules`).
     """
     operation: Hash = 0
     """The client's operation id, or 0. Siblings with the same id are attempts at one write."""
     ended: Ended = ()
     """The ids of the operations that this write ends: those of the writes that it has replaced, directly or indirectly,
-    and its own if it is a retry. Some entries are flags, not ids (`node.versions.losers`, `node.retries.retention`)."""
+    and its own if it is a retry. Some entries are flags, not ids (`values.versions.losers`,
+    `values.versions.retention`)."""
     deleted: Operations = ()
     """In a tombstone: the operation ids of the deleted values. In a value: the data of `origin`, `stamp` and
     `hides_older`. They share this field because adding another would change the encoding of every record."""
@@ -93,18 +94,18 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     @property
     def origin(self) -> tuple[int, ...]:
         """For an edit that keeps the TTL, such as APPEND: identifies the write that set the TTL
-        (`node.expiry.origins`)."""
+        (`values.versions.expiry_origins`)."""
         return () if self.kind == TOMBSTONE or len(self.deleted) < 2 else self.deleted[:2]
 
     @property
     def stamp(self) -> tuple[int, ...]:
         """For an edit such as APPEND: two times that order concurrent changes of its TTL
-        (`node.expiry.origins.Stamp`)."""
+        (`values.versions.expiry_origins.Stamp`)."""
         return self.deleted[2:] if self.kind != TOMBSTONE and len(self.deleted) == 4 else ()
 
     @property
     def hides_older(self) -> bool:
-        """True for a put with a TTL that reached no replica. Older siblings expire with it (`node.crdt.removals`)."""
+        """True for a put with a TTL that reached no replica. Older siblings expire with it (`values.crdt.removals`)."""
         return self.kind != TOMBSTONE and self.deleted == HIDES_OLDER
 
     def with_origin(self, origin: tuple[int, ...], stamp: tuple[int, ...]) -> Sibling:
@@ -149,13 +150,13 @@ class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """For a counter: the amount that the client read from each node's share. A put with this context subtracts it."""
     shown: Annotated[tuple[Actor, ...], Meta(max_length=CONTEXT_ENTRIES_MAX)] | None = None
     """The actors of the siblings that the client read, or None for all actors in `clock`. If another actor's put is
-    written again (`node.plain.second_round`), a put with this context keeps it, because the client never saw that
+    written again (`values.plain.second_round`), a put with this context keeps it, because the client never saw that
     value."""
     operations: Operations = ()
     """The operation ids of the siblings that were read. A put with this context also ends their other attempts."""
     since: Count = 0
     """For a collection or counter: elements older than this time had expired, so the client did not see them. A put
-    with this context keeps them, because another replica may have extended their TTL (`node.expiry.unread`)."""
+    with this context keeps them, because another replica may have extended their TTL (`values.plain.unread`)."""
     unread: Annotated[tuple[Actor, ...], Meta(max_length=CONTEXT_ENTRIES_MAX)] = ()
     """For a plain value: the actors whose values had expired, so the client did not see them. A put with this context
     keeps those values, because another replica may have extended their TTL."""

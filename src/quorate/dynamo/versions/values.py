@@ -1,6 +1,6 @@
 """The value interface: all that storage, hints, repair and quorums know about the contents of a record.
 
-In the paper a value is opaque bytes, so most methods here do nothing. The server uses the subclass in `node.values`,
+In the paper a value is opaque bytes, so most methods here do nothing. The server uses the subclass in `replica.values`,
 which adds collections, the detection of retried writes, and *pages*: parts of a large value stored outside its record.
 """
 

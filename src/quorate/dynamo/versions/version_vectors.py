@@ -18,7 +18,7 @@ from quorate.dynamo.versions.record import Actor, VersionVector
 
 BLOCK: Final = 64
 """Each put reserves a block of this many counters. It uses the first, and the next if it must be rewritten
-(`node.plain.second_round`). All counters of a block stand for the same put."""
+(`values.plain.second_round`). All counters of a block stand for the same put."""
 
 
 def end_of_block(counter: int) -> int:

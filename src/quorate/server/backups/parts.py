@@ -29,12 +29,12 @@ from quorate.base.errors import CallerError, NewerFormat, StartupError
 from quorate.base.limits import MIB
 from quorate.base.ports import Space
 from quorate.compat.levels import FIRST_LEVEL, may_lack_traces
-from quorate.node.membership.metadata import ClusterMetadata
-from quorate.node.restore.backups import ID_FORMAT
-from quorate.node.restore.coverage import straddles_conversion, uncovered_partitions
-from quorate.node.transactions.traces import UNKNOWN_TRACES, Traces
-from quorate.node.users.users import User, Users
+from quorate.interface.backups.backups import ID_FORMAT
+from quorate.interface.backups.coverage import straddles_conversion, uncovered_partitions
+from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.users import User, Users
 from quorate.server.directory.json_files import read_as, reason
+from quorate.values.transactions.traces import UNKNOWN_TRACES, Traces
 
 if TYPE_CHECKING:
     from quorate.adapters.storage.readable import Gap

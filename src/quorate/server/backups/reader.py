@@ -36,23 +36,23 @@ from quorate.base.limits import RESTORE_RECORD_BYTES_MAX
 from quorate.base.ports import Space
 from quorate.dynamo.store.hint import split_hint_key, unpack_hint
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.node.consensus.registers import joined, may_have_pending, trace_in
-from quorate.node.pages.layout import may_be_paged, roots_in
-from quorate.node.pages.merge import synced
-from quorate.node.pages.missing import PagesMissing
-from quorate.node.pages.page_log import PageLog, ids_in, log_prefix, split_entry_key
-from quorate.node.pages.page_set import PAGES, PageSet, Rows, children_in, id_of, page_key, rows_in
-from quorate.node.restore.merged_records import StoredRecord, merged_records
-from quorate.node.retries.deduplication import with_names_restored
-from quorate.node.retries.deduplication_store import ENTRY_ROWS, entries_in
-from quorate.node.retries.messages import DeduplicationEntry
-from quorate.node.transactions.intent_types import KeyName
-from quorate.node.transactions.intents import restored
-from quorate.node.transactions.traces import ANY
-from quorate.node.versions.algebra import resolve_last_write_wins
-from quorate.node.versions.contexts import context_of
+from quorate.interface.backups.merged_records import StoredRecord, merged_records
+from quorate.replica.retries.deduplication import with_names_restored
+from quorate.replica.retries.deduplication_store import ENTRY_ROWS, entries_in
+from quorate.replica.retries.messages import DeduplicationEntry
 from quorate.server.backups.parts import Backup
 from quorate.storage.envelope import unpack
+from quorate.values.collections.merge import synced
+from quorate.values.intent_types import KeyName
+from quorate.values.pages.layout import may_be_paged, roots_in
+from quorate.values.pages.missing import PagesMissing
+from quorate.values.pages.page_log import PageLog, ids_in, log_prefix, split_entry_key
+from quorate.values.pages.page_set import PAGES, PageSet, Rows, children_in, id_of, page_key, rows_in
+from quorate.values.registers.registers import joined, may_have_pending, trace_in
+from quorate.values.transactions.intents import restored
+from quorate.values.transactions.traces import ANY
+from quorate.values.versions.algebra import resolve_last_write_wins
+from quorate.values.versions.contexts import context_of
 
 log = logging.getLogger("quorate.backup")
 

@@ -18,11 +18,11 @@ from quorate import __version__
 from quorate.adapters.runtime.system import LoopScheduler
 from quorate.base.errors import CallerError, QuorateError, StartupError
 from quorate.base.failure import Failure
-from quorate.node.membership.regions import region_of
+from quorate.interface.backups.backups import ID_FORMAT
+from quorate.interface.reports.activity import LastBackup
+from quorate.interface.store import Admin
+from quorate.metadata.placement.regions import region_of
 from quorate.node.node import Node
-from quorate.node.reports.activity import LastBackup
-from quorate.node.restore.backups import ID_FORMAT
-from quorate.node.store import Admin
 from quorate.server.backups.in_s3 import S3Archive, S3PartWriter
 from quorate.server.backups.object_store import SCHEME, ObjectStore
 from quorate.server.backups.parts import Part, StoredFile, is_id

@@ -8,7 +8,7 @@ A file is `new` until a node has served with it. An empty node with a file that 
 not assume that the file lists all members.
 
 A decided ring is stored byte for byte (`decided`), because rings are identified by their digests and encoding one again
-could change it (`node.membership.paxos.protocol`). All nodes encode a new cluster's first ring identically.
+could change it (`metadata.paxos.protocol`). All nodes encode a new cluster's first ring identically.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ from quorate.compat.rings import first_ring, migrated_ring
 from quorate.dynamo.ring.buckets import BucketSettings, BucketTable, Conflicts, PlacementMode, copies_for
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import staged
-from quorate.node.membership.create import create_ring
-from quorate.node.membership.metadata import ClusterMetadata, of_value, to_value
-from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.membership.plans.succession import hosts_of
-from quorate.node.membership.secrets import ClusterSecret, newest
-from quorate.node.notifications.protocol import RedisSettings
+from quorate.metadata.contents import ClusterMetadata, of_value, to_value
+from quorate.metadata.paxos.protocol import RingValue
+from quorate.metadata.placement.create import create_ring
+from quorate.metadata.plans.succession import hosts_of
+from quorate.metadata.redis_settings import RedisSettings
+from quorate.metadata.secrets import ClusterSecret, newest
 from quorate.server.configuration import EngineName, NodeConfiguration, check_as_redis, decode_secret
 from quorate.server.directory.json_files import failing_as, read_as, write_document
 

@@ -24,10 +24,10 @@ from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.ports import Space
 from quorate.compat.rings import migrated_ring
 from quorate.compat.startup.upgrading import upgrade_directory
-from quorate.node.membership.current_ring import LEDGER_KEY
-from quorate.node.membership.metadata import of_another_cluster
-from quorate.node.membership.paxos.ledger import LedgerState, Memory
-from quorate.node.peers.known_incarnations import INCARNATIONS_KEY
+from quorate.metadata.contents import of_another_cluster
+from quorate.metadata.current_ring import LEDGER_KEY
+from quorate.metadata.paxos.ledger import LedgerState, Memory
+from quorate.node.admin.peers.known_incarnations import INCARNATIONS_KEY
 from quorate.server.cluster.cluster_file import read_cluster_file, write_cluster_file
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Identity, refuse_newer

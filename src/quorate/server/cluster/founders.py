@@ -28,8 +28,8 @@ from __future__ import annotations
 from math import inf
 from typing import NamedTuple
 
-from quorate.node.membership.candidates import malformed
-from quorate.node.membership.messages import Candidacy
+from quorate.metadata.messages import Candidacy
+from quorate.node.admin.plans.candidates import malformed
 
 
 class _Present(NamedTuple):

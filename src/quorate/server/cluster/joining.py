@@ -5,7 +5,7 @@ members of the ring in the reply. So every member can list the waiting nodes wit
 member in one of three ways:
 
 - An operator joins it. It then finds its id and number in the newest ring.
-- It has the name of a member that lost its disk, and receives that identity (`node.membership.candidates`).
+- It has the name of a member that lost its disk, and receives that identity (`node.admin.plans.candidates`).
 - All nodes in `--peers` are new, and found a cluster (`founders`).
 
 Until then it writes only DIR/candidate.json, so it can stop waiting at any time. That file preserves the id over
@@ -36,13 +36,13 @@ from quorate.base.errors import CallerError, PeerError, StartupError
 from quorate.base.limits import CANDIDACY_INTERVAL_MS, CANDIDACY_MEMBERS_MAX
 from quorate.base.members import Member
 from quorate.base.plain_text import shell_word
+from quorate.metadata.contents import of_value
+from quorate.metadata.messages import Candidacy, CandidacyReply
+from quorate.metadata.paxos.protocol import RingValue, value_fault
+from quorate.metadata.plans.removal_advice import common_names
+from quorate.metadata.secrets import KEY_BYTES, id_of_key
 from quorate.net.handshake import HandshakeRefused, RefusalCode
-from quorate.node.membership.candidates import as_member
-from quorate.node.membership.messages import Candidacy, CandidacyReply
-from quorate.node.membership.metadata import of_value
-from quorate.node.membership.paxos.protocol import RingValue, value_fault
-from quorate.node.membership.plans.removal_advice import common_names
-from quorate.node.membership.secrets import KEY_BYTES, id_of_key
+from quorate.node.admin.plans.candidates import as_member
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, joined_cluster
 from quorate.server.cluster.founders import Founders
 from quorate.server.cluster.identity import Became, addresses_of_new, given_cluster

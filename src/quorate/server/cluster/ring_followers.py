@@ -20,10 +20,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from quorate.base.errors import StartupError
+from quorate.metadata.contents import of_value
+from quorate.metadata.paxos.protocol import RingValue
+from quorate.metadata.secrets import ClusterSecret
 from quorate.net.handshake import Credentials
-from quorate.node.membership.metadata import of_value
-from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.membership.secrets import ClusterSecret
 from quorate.server.cluster.cluster_file import ClusterFile, keep_secret, write_cluster_file
 from quorate.server.configuration import decode_secret
 from quorate.server.directory.data_directory import DataDirectory

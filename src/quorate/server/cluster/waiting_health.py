@@ -19,7 +19,7 @@ from quorate.api.http.call import Call
 from quorate.api.http.handlers.health import readyz
 from quorate.api.http.routes import HEALTH, ROUTES
 from quorate.api.http_server import HttpServer
-from quorate.node.store import Store
+from quorate.interface.store import Store
 from quorate.server.network.certificates import ClientTls
 from quorate.server.network.client_ports import bind, open_port
 

@@ -36,7 +36,7 @@ from quorate.base.errors import DamagedStore, StartupError, StorageError
 from quorate.base.ports import Space
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import BucketView
-from quorate.node.membership.current_ring import LEDGER_KEY
+from quorate.metadata.current_ring import LEDGER_KEY
 from quorate.node.node import Node
 
 CHECK_INTERVAL_S: Final = 1.0

@@ -21,8 +21,8 @@ from quorate.base.limits import (
     MIB,
 )
 from quorate.base.read_only import Cause
+from quorate.interface.reports.compaction import CompactionPolicy, Usage
 from quorate.node.node import Node
-from quorate.node.reports.compaction import CompactionPolicy, Usage
 
 if TYPE_CHECKING:
     from quorate.adapters.storage.rocksdb_space import RocksDbSpace

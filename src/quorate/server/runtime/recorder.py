@@ -12,10 +12,10 @@ from typing import Final, NamedTuple
 from quorate._platform import resident_bytes
 from quorate.base.errors import StorageError
 from quorate.base.measures import LatencyHistogram, quantile_ms
+from quorate.interface.reports.activity import EVENTS_MAX, POINTS_MAX, STEP_MS, Event, LastBackup, NodeHistory, Point
+from quorate.interface.reports.command_log import CommandLog
+from quorate.node.admin.reports.activity_survey import ActivityReports
 from quorate.node.node import Node
-from quorate.node.reports.activity import EVENTS_MAX, POINTS_MAX, STEP_MS, Event, LastBackup, NodeHistory, Point
-from quorate.node.reports.activity_survey import ActivityReports
-from quorate.node.reports.command_log import CommandLog
 
 EVENT_CHARACTERS_MAX: Final = 500
 _FAILURES: Final = ("unavailable", "overloaded", "unknown")

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from quorate.base.ports import Cancellable, Scheduler
-from quorate.node.reports.local_control import LocalAction, LocalNodes, LocalRefusal
+from quorate.interface.local_control import LocalAction, LocalNodes, LocalRefusal
 
 QUESTIONS_MAX = 16
 TIMEOUT_MS = 8_000.0

@@ -8,8 +8,8 @@ from typing import Final
 
 from quorate._process import collect_young_objects
 from quorate.base.limits import RECONNECT_DELAY_MAX_MS
+from quorate.interface.store import Store
 from quorate.node.node import Node
-from quorate.node.store import Store
 
 WAIT_S: Final = (RECONNECT_DELAY_MAX_MS + 500) / 1000
 """How long a starting node waits for its peers: one reconnect delay, and time for the handshake."""

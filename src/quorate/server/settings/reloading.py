@@ -19,7 +19,7 @@ from msgspec.structs import asdict, replace
 
 from quorate.base.errors import CallerError, StartupError
 from quorate.base.members import Member
-from quorate.node.store import FIXED_REGION
+from quorate.interface.store import FIXED_REGION
 from quorate.server.configuration import NodeConfiguration, check_configuration
 
 APPLIED: Final = (

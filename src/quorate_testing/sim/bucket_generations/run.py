@@ -19,10 +19,10 @@ from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, Conflicts
-from quorate.node.buckets.bucket_epochs import Entry
+from quorate.interface.store import Admin, BucketEpochStep
+from quorate.metadata.bucket_epochs import Entry
 from quorate.node.node import Node
-from quorate.node.requests import PutRequest
-from quorate.node.store import Admin, BucketEpochStep
+from quorate.values.requests import PutRequest
 from quorate_testing.sim.bucket_generations.model import Model, Period, Read, Write
 from quorate_testing.sim.bucket_generations.single_keys import ANSWERED_WITHIN_MS, SingleKeys, put
 from quorate_testing.sim.cluster import Cluster

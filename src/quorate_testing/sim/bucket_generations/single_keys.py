@@ -7,11 +7,11 @@ from functools import partial
 from typing import Any, Final
 
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
-from quorate.node.crdt.changes import ADD, Change
-from quorate.node.crdt.elements import COUNTER
+from quorate.interface.store import Admin
 from quorate.node.node import Node
-from quorate.node.requests import PutRequest
-from quorate.node.store import Admin
+from quorate.values.elements.changes import ADD, Change
+from quorate.values.elements.elements import COUNTER
+from quorate.values.requests import PutRequest
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.mixed.operator import Operator, Reply
 from quorate_testing.sim.random_streams import SeededRng

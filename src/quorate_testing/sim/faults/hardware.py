@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from quorate.base.ports import Space
 from quorate.dynamo.store.hint import split_hint_key
-from quorate.node.repair.saved_trees import PREFIX as TREES
+from quorate.replica.saved_trees import PREFIX as TREES
 from quorate_testing.sim.faults.kinds import BIT_FLIP
 from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
 

@@ -2,7 +2,7 @@
 
 - *Set back*: a copy is taken of the disk of a running node, or of one that is restarted, and put back a while later. If
   the machine has stayed up it notices; if it starts anew, the other members have to. (What they cannot notice, in runs
-  as short as these, is a change of members: see `node.membership.paxos.forks`. So then it stays up.)
+  as short as these, is a change of members: see `node.admin.forks`. So then it stays up.)
 - *All set back*: snapshots of all nodes, taken one after the other, are restored together.
 - *Detached volume*: the directory is gone from under a running process. What this writes from then on is lost, or not
   (the directory was only moved), when its operator has brought the volume back and restarted it.

@@ -12,13 +12,13 @@ from quorate.base.ports import Space
 from quorate.dynamo.ring.transition import StagedRing, Transition
 from quorate.dynamo.versions.actor import epoch_of
 from quorate.dynamo.versions.record import decode_record
-from quorate.node.consensus.register_types import NO_BALLOT, Ballot
-from quorate.node.consensus.registers import decode_register
+from quorate.interface.merged_backups import Source
+from quorate.interface.store import Admin, MembershipChange, Remedy
 from quorate.node.node import Node
-from quorate.node.pages.page_set import PageSet
-from quorate.node.restore.merged_backups import Source
-from quorate.node.store import Admin, MembershipChange, Remedy
 from quorate.storage.envelope import unpack
+from quorate.values.pages.page_set import PageSet
+from quorate.values.registers.register_types import NO_BALLOT, Ballot
+from quorate.values.registers.registers import decode_register
 from quorate_testing.sim.candidates import Candidates
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.pages import with_pages
@@ -113,7 +113,7 @@ class Operator:
             self.order(partial(seal, node))
 
     def back_up(self, bucket: str) -> Backup:
-        """Of a register's copies, only those of the highest ballot count, as in `node.restore.merged_records`."""
+        """Of a register's copies, only those of the highest ballot count, as in `interface.backups.merged_records`."""
         serialised = self._cluster.rings.newest.metadata.buckets.properties(bucket.encode()).serialised
         self._sources[bucket] = Source.OWN_REGISTERS if serialised else Source.WRITABLE
         copies = [

@@ -18,7 +18,7 @@ from typing import Any, Final
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.membership.regions import regions_of
+from quorate.metadata.placement.regions import regions_of
 from quorate.storage.envelope import unpack
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.faults.links import LinkFaults

@@ -13,10 +13,10 @@ from quorate.dynamo.quorum.get_tally import GetTally
 from quorate.dynamo.store import bootstrap, records
 from quorate.dynamo.store.bootstrap import Bootstrap
 from quorate.dynamo.store.records import RecordStore
-from quorate.node.listing import scanner
-from quorate.node.repair import streamer
-from quorate.node.versions import results
+from quorate.node.queries.listing import scanner
+from quorate.replica import streamer
 from quorate.storage.envelope import HEADER_BYTES, digest_of
+from quorate.values.plain import results
 from quorate_testing.sim.faults import BIT_FLIP
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant

@@ -9,14 +9,15 @@ from msgspec.structs import replace
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.versions.actor import make_actor, member_of
-from quorate.node.buckets import epoch_changes, late_writes
-from quorate.node.buckets.bucket_epochs import BucketEpochs
-from quorate.node.buckets.dropped_buckets import DroppedBuckets
-from quorate.node.buckets.late_write_rules import LoneSpan
-from quorate.node.buckets.live_buckets import LiveBuckets
-from quorate.node.buckets.lone_spans import LoneSpans
-from quorate.node.buckets.vacant_buckets import VacantBuckets
-from quorate.node.membership.view import NodeView
+from quorate.metadata.bucket_epochs import BucketEpochs
+from quorate.metadata.view import NodeView
+from quorate.node.admin.buckets import epoch_changes
+from quorate.node.common.buckets.live_buckets import LiveBuckets
+from quorate.node.upkeep.buckets import late_writes
+from quorate.node.upkeep.buckets.dropped_buckets import DroppedBuckets
+from quorate.node.upkeep.buckets.vacant_buckets import VacantBuckets
+from quorate.replica.late_write_rules import LoneSpan
+from quorate.replica.lone_spans import LoneSpans
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions

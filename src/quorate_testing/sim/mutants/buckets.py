@@ -8,11 +8,11 @@ from msgspec.structs import replace
 
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.write_flags import FLAG_LAST_WRITE_WINS
-from quorate.node.buckets import bucket_changes
-from quorate.node.membership.paxos import decisions
-from quorate.node.membership.plans import advance, succession
-from quorate.node.membership.view import NodeView
-from quorate.node.repair.handoff import NodeHandoff
+from quorate.metadata.plans import advance, succession
+from quorate.metadata.view import NodeView
+from quorate.node.admin.buckets import bucket_changes
+from quorate.node.common.ring import decisions
+from quorate.node.upkeep.repair.handoff import NodeHandoff
 from quorate_testing.sim.faults import MEMBERSHIP, PROPERTIES
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant

@@ -16,18 +16,18 @@ from quorate.dynamo.versions.epochs import Epochs
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
 from quorate.dynamo.versions.version_vectors import join
+from quorate.interface.store import ExpiryRequest, ExpiryResult
 from quorate.net.messages import NO_PREVIOUS
-from quorate.node import values
-from quorate.node.crdt import events
-from quorate.node.plain import second_round
-from quorate.node.requests import PutRequest
-from quorate.node.retries import attempts, deduplication_store, operations
-from quorate.node.retries.attempts import is_derived
 from quorate.node.router import Router
-from quorate.node.store import ExpiryRequest, ExpiryResult
-from quorate.node.versions import algebra, contexts, new_versions
-from quorate.node.versions.contexts import context_of
-from quorate.node.versions.new_versions import NodeVersions
+from quorate.replica import new_versions, values
+from quorate.replica.new_versions import NodeVersions
+from quorate.replica.retries import deduplication_store
+from quorate.values.crdt import events
+from quorate.values.plain import operations, second_round
+from quorate.values.requests import PutRequest
+from quorate.values.versions import algebra, attempts, contexts
+from quorate.values.versions.attempts import is_derived
+from quorate.values.versions.contexts import context_of
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions

@@ -11,30 +11,34 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.data.session import Session
 from quorate.dynamo import requests
-from quorate.node.buckets import bucket_changes, conversion
-from quorate.node.consensus import register_values
-from quorate.node.crdt import events, sketches
-from quorate.node.crdt import operation as element_operation
-from quorate.node.crdt import path as merging_path
-from quorate.node.crdt.arrivals import Arrivals
-from quorate.node.crdt.operation import ElementOperation
-from quorate.node.expiry import kept_expiry, origins
-from quorate.node.expiry import operation as lifetime_operation
-from quorate.node.leases import in_doubt
-from quorate.node.listing.listing import Listing
-from quorate.node.membership import metadata, regions
-from quorate.node.membership.plans.succession import with_buckets
-from quorate.node.pages import reset_trees
-from quorate.node.pages.replica.store import PageStore
-from quorate.node.plain import path as plain_path
-from quorate.node.plain import put as plain_put
-from quorate.node.plain import second_round
-from quorate.node.regions.moved_copies import MovedCopy
-from quorate.node.restore import restoring
-from quorate.node.retries import repeats
-from quorate.node.retries.recent_operations import RecentOperations
-from quorate.node.versions import algebra, new_versions
+from quorate.metadata import contents as metadata
+from quorate.metadata.placement import regions
+from quorate.metadata.plans.succession import with_buckets
+from quorate.node.admin.buckets import bucket_changes
+from quorate.node.available.expiry import operation as lifetime_operation
+from quorate.node.available.leases import in_doubt
+from quorate.node.available.merging import operation as element_operation
+from quorate.node.available.merging import path as merging_path
+from quorate.node.available.merging.operation import ElementOperation
+from quorate.node.available.moved_copies import MovedCopy
+from quorate.node.available.plain import path as plain_path
+from quorate.node.available.plain import put as plain_put
+from quorate.node.available.retries import repeats
+from quorate.node.queries.listing.listing import Listing
+from quorate.node.upkeep.buckets import conversion
+from quorate.node.upkeep.restore import restoring
+from quorate.replica import new_versions
+from quorate.replica.arrivals import Arrivals
+from quorate.replica.pages.store import PageStore
+from quorate.replica.retries.recent_operations import RecentOperations
 from quorate.storage.element_types import Element
+from quorate.values.collections import reset_trees
+from quorate.values.crdt import events, sketches
+from quorate.values.expiry import kept_expiry
+from quorate.values.plain import second_round
+from quorate.values.registers import register_values
+from quorate.values.versions import algebra
+from quorate.values.versions import expiry_origins as origins
 from quorate_testing.sim.faults import KINDS
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import Plant, mutant
@@ -158,7 +162,7 @@ def two_coordinators_append_at_once(patches: Patches) -> None:
     SimOptions(workload="mixed", features=("counter", "siblings", "reset", "race", "fault", "regions")),
     "few seeds enable all the features that it needs",
     unseen_because="the workload rarely leaves a GETDEL in doubt while another takes the same value; "
-    "tests/unit/node/leases/test_in_doubt.py aims its faults at takes, and finds it",
+    "tests/unit/node/available/leases/test_in_doubt.py aims its faults at takes, and finds it",
 )
 def a_take_in_doubt_ignores_receipts(patches: Patches) -> None:
     patches.replace(in_doubt, "rivals_of", lambda origin_node, receipts: [])

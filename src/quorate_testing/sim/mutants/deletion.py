@@ -7,10 +7,10 @@ from typing import Any
 from quorate.base.limits import COLLECT_ENTRIES_MAX
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.versions.record import TOMBSTONE, Record, decode_record, encode_record
-from quorate.node import values
-from quorate.node.tombstones import collector, sweep
-from quorate.node.tombstones.collector import TombstoneCollector
-from quorate.node.tombstones.missed_collections import MissedCollections
+from quorate.node.upkeep.tombstones import collector, sweep
+from quorate.node.upkeep.tombstones.collector import TombstoneCollector
+from quorate.node.upkeep.tombstones.missed_collections import MissedCollections
+from quorate.replica import values
 from quorate_testing.sim.faults import DAYS
 from quorate_testing.sim.faults.kinds import SET_BACK
 from quorate_testing.sim.mutants.patches import Patches

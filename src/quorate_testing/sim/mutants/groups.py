@@ -1,4 +1,4 @@
-"""Planted bugs in replica groups: at least one for each invariant that `quorate.node.groups` lists."""
+"""Planted bugs in replica groups: at least one for each invariant that `quorate.node.consistent.groups` lists."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.node.consensus.register_values import RegisterValue
-from quorate.node.groups import commits, executor, key_writes
-from quorate.node.groups.follower import Follower
-from quorate.node.groups.handover import Copier
-from quorate.node.groups.leader import Leader
-from quorate.node.groups.loads import Loads
-from quorate.node.groups.programs import GroupKeys
-from quorate.node.groups.service import Groups
-from quorate.node.groups.tail import Fate, Tail
-from quorate.node.groups.tail_store import TailStore
+from quorate.node.consistent.groups import commits, executor, key_writes
+from quorate.node.consistent.groups.follower import Follower
+from quorate.node.consistent.groups.handover import Copier
+from quorate.node.consistent.groups.leader import Leader
+from quorate.node.consistent.groups.loads import Loads
+from quorate.node.consistent.groups.programs import GroupKeys
+from quorate.node.consistent.groups.service import Groups
+from quorate.replica.registers.tail import Fate, Tail
+from quorate.replica.registers.tail_store import TailStore
+from quorate.values.registers.register_values import RegisterValue
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions

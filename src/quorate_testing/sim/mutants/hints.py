@@ -7,7 +7,7 @@ from typing import Any
 from quorate.dynamo.handoff import Handoff
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.store.hints import HintStore
-from quorate.node.repair.handoff import NodeHandoff
+from quorate.node.upkeep.repair.handoff import NodeHandoff
 from quorate_testing.sim.faults import DAYS, ONE_DOWN
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant

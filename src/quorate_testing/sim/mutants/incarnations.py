@@ -10,10 +10,10 @@ from __future__ import annotations
 from typing import Any, Final
 
 from quorate.dynamo.versions.epochs import Epochs
-from quorate.node.membership import current_ring
-from quorate.node.membership.paxos.chain import RingChain
-from quorate.node.peers import known_incarnations
-from quorate.node.peers.incarnations import Verdict
+from quorate.metadata import current_ring
+from quorate.metadata.paxos.chain import RingChain
+from quorate.node.admin.peers import known_incarnations
+from quorate.node.admin.peers.incarnations import Verdict
 from quorate_testing.sim.disk import SimEngine
 from quorate_testing.sim.faults import ALL_SET_BACK, DETACHED, SET_BACK
 from quorate_testing.sim.mutants.patches import Patches

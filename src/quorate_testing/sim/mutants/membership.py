@@ -11,12 +11,13 @@ from quorate.dynamo.quorum.forward import ForwardTarget
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.repair.exchange_responder import ExchangeResponder
 from quorate.dynamo.ring.transition import Stage
-from quorate.node.listing.scanner import Scanner
-from quorate.node.membership.current_ring import CurrentRing
-from quorate.node.membership.plans import advance, driver
-from quorate.node.membership.plans.bootstrap import PlanBootstrap
-from quorate.node.tombstones.collector import TombstoneCollector
-from quorate.node.tombstones.sweep import Sweep
+from quorate.metadata.current_ring import CurrentRing
+from quorate.metadata.plans import advance
+from quorate.node.admin.plans import driver
+from quorate.node.queries.listing.scanner import Scanner
+from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
+from quorate.node.upkeep.tombstones.collector import TombstoneCollector
+from quorate.node.upkeep.tombstones.sweep import Sweep
 from quorate_testing.sim.faults import MEMBERSHIP
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 from quorate.dynamo.handoff import Handoff
 from quorate.dynamo.ring.view import Placement
-from quorate.node.membership import view as node_view
-from quorate.node.regions import replication
-from quorate.node.regions.replication import CrossRegionReplication
-from quorate.node.tombstones.collector import TombstoneCollector
+from quorate.metadata import view as node_view
+from quorate.node.common.parts import cross_region as replication
+from quorate.node.common.parts.cross_region import CrossRegionReplication
+from quorate.node.upkeep.tombstones.collector import TombstoneCollector
 from quorate_testing.sim.faults import DAYS, REGION_CUT, REGION_DOWN
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant

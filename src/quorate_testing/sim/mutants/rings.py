@@ -6,10 +6,10 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.node.membership.current_ring import CurrentRing
-from quorate.node.membership.paxos import proposer
-from quorate.node.membership.paxos.acceptor import Acceptor
-from quorate.node.membership.paxos.protocol import NO_BALLOT, majority
+from quorate.metadata.current_ring import CurrentRing
+from quorate.metadata.paxos import proposer
+from quorate.metadata.paxos.acceptor import Acceptor
+from quorate.metadata.paxos.protocol import NO_BALLOT, majority
 from quorate_testing.sim.faults import MEMBERSHIP
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant

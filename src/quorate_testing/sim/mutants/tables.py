@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from quorate.data.tables import completions, streams, writes
-from quorate.node.indexes.entries import IndexEntries
-from quorate.node.indexes.feed_list import Feed
+from quorate.node.queries.indexes.entries import IndexEntries
+from quorate.node.queries.indexes.feed_list import Feed
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions

@@ -9,14 +9,15 @@ from msgspec.structs import replace
 
 from quorate.data.transactions.attempts import Attempts
 from quorate.dynamo.requests import GetRequest
-from quorate.node.consensus import proposals
-from quorate.node.consensus.register_values import RegisterValue
-from quorate.node.crdt.changes import ALWAYS
-from quorate.node.requests import PutRequest
-from quorate.node.transactions import committer, intents
-from quorate.node.transactions.backup_pause import BackupPause
-from quorate.node.transactions.protocol import ABORTED, CHECK, OPEN, CommitRequest
-from quorate.node.transactions.recovery import Recovery
+from quorate.node.consistent import proposals
+from quorate.node.consistent.transactions import committer
+from quorate.node.consistent.transactions.backup_pause import BackupPause
+from quorate.node.consistent.transactions.recovery import Recovery
+from quorate.values.elements.changes import ALWAYS
+from quorate.values.registers.register_values import RegisterValue
+from quorate.values.requests import PutRequest
+from quorate.values.transactions import intents
+from quorate.values.transactions.protocol import ABORTED, CHECK, OPEN, CommitRequest
 from quorate_testing.sim.faults.kinds import BLACKOUT
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant

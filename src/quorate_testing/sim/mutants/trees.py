@@ -10,7 +10,7 @@ from quorate.dynamo.repair.exchange import Exchange
 from quorate.dynamo.store.records import RecordStore
 from quorate.dynamo.store.trees import Trees
 from quorate.node import node
-from quorate.node.repair.saved_trees import load_trees, shape_of
+from quorate.replica.saved_trees import load_trees, shape_of
 from quorate_testing.sim.faults import DAYS, MEMBERSHIP
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant

@@ -7,11 +7,12 @@ from typing import Any
 from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.versions.record import Element, Elements, Record
 from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS
-from quorate.node import replica, values
-from quorate.node.crdt import missed_writes, writes
-from quorate.node.crdt.elements import amount_in
-from quorate.node.crdt.merge import place_of
-from quorate.node.versions import algebra
+from quorate.node.available import replica
+from quorate.replica import values
+from quorate.values.crdt import missed_writes, writes
+from quorate.values.elements.elements import amount_in
+from quorate.values.elements.merge import place_of
+from quorate.values.versions import algebra
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions

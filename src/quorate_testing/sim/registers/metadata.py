@@ -32,7 +32,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.node.store import Admin
+from quorate.interface.store import Admin
 from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Outcome, Violation
 from quorate_testing.sim.registers.history import (
     CAS,

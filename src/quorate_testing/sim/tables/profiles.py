@@ -7,10 +7,10 @@ from typing import Final
 
 from quorate.data import indexes
 from quorate.data.session import Session
-from quorate.node.indexes.declarations import FEED, Index, IndexChange
+from quorate.interface.store import KeysRequest
 from quorate.node.node import Node
-from quorate.node.requests import PutRequest
-from quorate.node.store import KeysRequest
+from quorate.values.indexes.declarations import FEED, Index, IndexChange
+from quorate.values.requests import PutRequest
 from quorate_testing.sim.random_streams import SeededRng
 from quorate_testing.sim.tables.copies import FeedCopy
 from quorate_testing.sim.tables.ports import TablePorts

@@ -13,9 +13,9 @@ from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
 from quorate.data.session import Operation
 from quorate.data.tables.table import DESCRIPTION_KEY
-from quorate.node.indexes.declarations import IndexChange, feed_change
+from quorate.interface.store import Admin
 from quorate.node.node import Node
-from quorate.node.store import Admin
+from quorate.values.indexes.declarations import IndexChange, feed_change
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.faults.kinds import DAYS
 from quorate_testing.sim.faults.scene import Stakes

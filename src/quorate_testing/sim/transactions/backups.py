@@ -10,14 +10,14 @@ from typing import Final, NamedTuple
 from quorate.base.errors import DamagedRecord
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
+from quorate.interface.backups.coverage import uncovered_partitions
+from quorate.interface.backups.merged_records import StoredRecord, merged_records
 from quorate.node.node import Node
-from quorate.node.pages.merge import synced
-from quorate.node.pages.page_set import PageSet
-from quorate.node.restore.coverage import uncovered_partitions
-from quorate.node.restore.merged_records import StoredRecord, merged_records
-from quorate.node.transactions import intents
-from quorate.node.transactions.intent_types import KeyName
 from quorate.storage.envelope import unpack
+from quorate.values.collections.merge import synced
+from quorate.values.intent_types import KeyName
+from quorate.values.pages.page_set import PageSet
+from quorate.values.transactions import intents
 from quorate_testing.sim.cluster import Cluster, Machine
 from quorate_testing.sim.faults.scene import Occurrence, Scene
 

@@ -7,10 +7,10 @@ from typing import Final
 from quorate.base.errors import DamagedRecord
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
-from quorate.node.consensus.registers import pending_in
 from quorate.node.node import Node
-from quorate.node.transactions.intent_types import Pending
 from quorate.storage.envelope import unpack
+from quorate.values.intent_types import Pending
+from quorate.values.registers.registers import pending_in
 from quorate_testing.sim.cluster import Cluster
 
 BEFORE_COMMIT: Final = "before the commit"

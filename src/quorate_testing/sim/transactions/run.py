@@ -8,9 +8,9 @@ from typing import Final
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_name
-from quorate.node.consensus.registers import is_being_written
-from quorate.node.expiry.key_epochs import lives
-from quorate.node.store import Admin, Remedy
+from quorate.interface.store import Admin, Remedy
+from quorate.values.expiry.key_epochs import lives
+from quorate.values.registers.registers import is_being_written
 from quorate_testing.sim.faults.kinds import BLACKOUT
 from quorate_testing.sim.history import Violation
 from quorate_testing.sim.mixed.operator import Stuck

@@ -12,8 +12,8 @@ import pytest
 
 from quorate.data import indexes as index_queries
 from quorate.data.indexes import Walk
-from quorate.node.indexes.declarations import IndexChange
-from quorate.node.listing.messages import Scan
+from quorate.node.queries.listing.messages import Scan
+from quorate.values.indexes.declarations import IndexChange
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, index, item, values
 
 SORT_KEYS = {

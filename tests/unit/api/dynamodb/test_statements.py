@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from quorate.data.tables.completions import Attempt
-from quorate.node.users.users import Account, User
+from quorate.metadata.users import Account, User
 from tests.unit.api.dynamodb.requests import BUCKET, stream
 from tests.unit.table_cluster import TABLE, Document, Refused, TableCluster, index, item, value, values
 

@@ -10,8 +10,8 @@ import pytest
 from quorate.base.keyspace import bucket_name, split_storage_key
 from quorate.base.ports import Space
 from quorate.data.tables import catalog, deleted_streams
-from quorate.node.store import MembershipChange
-from quorate.node.users.users import Account, User
+from quorate.interface.store import MembershipChange
+from quorate.metadata.users import Account, User
 from tests.unit.api.dynamodb.requests import BUCKET, add, stream
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, index, item, values
 

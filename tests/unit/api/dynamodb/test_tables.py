@@ -10,8 +10,8 @@ import pytest
 from quorate.base import steps
 from quorate.data.tables import limits
 from quorate.data.tables.upkeep import Upkeep
-from quorate.node.requests import PutRequest
-from quorate.node.users.users import Account, User
+from quorate.metadata.users import Account, User
+from quorate.values.requests import PutRequest
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, definition, index, item, key_schema, values
 
 STREAM = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}

@@ -9,8 +9,8 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.dynamo.ring.buckets import BucketTable
-from quorate.node.reports.documents import hints_document
-from quorate.node.store import Admin, MembershipChange, Remedy
+from quorate.interface.reports.documents import hints_document
+from quorate.interface.store import Admin, MembershipChange, Remedy
 from tests.unit.http_session import Session, run
 
 

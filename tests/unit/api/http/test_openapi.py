@@ -14,7 +14,7 @@ from quorate.api.http.handlers import buckets, health, operator_actions
 from quorate.api.http.problems import PROBLEMS, Problem
 from quorate.api.http.routes import COMMON, COMMON_OF_CHANGES, ROUTES
 from quorate.api.http.routing import Router
-from quorate.node.reports import documents as core_documents
+from quorate.interface.reports import documents as core_documents
 from tests.unit.http_session import Session, run
 
 HTTP = Path(problems.__file__).parent

@@ -9,7 +9,7 @@ import pytest
 from quorate.api.http.routes import ROUTES
 from quorate.api.logins import FREE_FAILURES
 from quorate.data.rights import Need
-from quorate.node.users.users import User
+from quorate.metadata.users import User
 from tests.unit.http_session import KEY, Session, run
 from tests.unit.user_examples import PASSWORD, SHOP, basic, hashed, user
 

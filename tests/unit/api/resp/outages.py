@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from quorate.base.failure import Failure
-from quorate.node.requests import PutRequest
-from quorate.node.transactions.protocol import COMMIT, COMMIT_ALL, RUN
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import COMMIT, COMMIT_ALL, RUN
 from tests.unit.transaction_cluster import TransactionCluster
 
 KEY = "b:jobs"

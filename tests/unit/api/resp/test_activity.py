@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from quorate.node.reports.activity import NodeHistory, TopDocument
-from quorate.node.reports.activity_survey import ActivityReports
-from quorate.node.reports.bucket_sizes import BucketSize, SizesPage, SizesRequest
-from quorate.node.reports.command_log import ARGUMENTS_MAX, CommandLog
-from quorate.node.requests import PutRequest
+from quorate.interface.reports.activity import NodeHistory, TopDocument
+from quorate.interface.reports.bucket_sizes import BucketSize, SizesPage, SizesRequest
+from quorate.interface.reports.command_log import ARGUMENTS_MAX, CommandLog
+from quorate.node.admin.reports.activity_survey import ActivityReports
+from quorate.values.requests import PutRequest
 from tests.unit.api.resp.user_sessions import session_of
 from tests.unit.isolated_sessions import Clients
 from tests.unit.resp_session import Session, command

@@ -6,7 +6,7 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
-from quorate.node.store import KeysRequest
+from quorate.interface.store import KeysRequest
 from tests.unit.resp_session import Session, command
 from tests.unit.user_examples import PASSWORD, user
 

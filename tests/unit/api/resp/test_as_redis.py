@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from quorate.base.errors import StartupError
-from quorate.node.membership.metadata import of_value
+from quorate.metadata.contents import of_value
 from quorate.server.cluster.cluster_file import found_cluster
 from quorate.server.configuration import NodeConfiguration, load_configuration
 from tests.unit.api.resp.three_servers import Servers

@@ -10,8 +10,8 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.base.limits import RESTORE_BATCH_RECORDS_MAX
-from quorate.node.restore.merged_backups import Source
-from quorate.node.store import Admin
+from quorate.interface.merged_backups import Source
+from quorate.interface.store import Admin
 from tests.unit.resp_session import Session
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from quorate.base import limits
 from quorate.base.failure import Failure
-from quorate.node.requests import PutRequest
+from quorate.values.requests import PutRequest
 from tests.unit.isolated_sessions import Client, Clients
 from tests.unit.user_examples import PASSWORD, SHOP, user
 

@@ -8,7 +8,7 @@ from quorate.api.resp.command import NOT_IN_TRANSACTIONS
 from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.crdt.elements import LIST
+from quorate.values.elements.elements import LIST
 from tests.unit.isolated_sessions import Clients
 
 WELL_FORMED = """

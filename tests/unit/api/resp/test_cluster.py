@@ -13,8 +13,8 @@ from quorate.api.resp.commands.refused import REASONS
 from quorate.base.keyspace import slot_of_name
 from quorate.base.limits import SLOTS
 from quorate.dynamo.ring.preference import PreferenceLists
-from quorate.node.membership.create import claim_regions
-from quorate.node.membership.regions import in_region
+from quorate.metadata.placement.create import claim_regions
+from quorate.metadata.placement.regions import in_region
 from tests.unit.resp_session import Session
 
 

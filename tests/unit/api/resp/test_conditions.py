@@ -10,9 +10,9 @@ import pytest
 from quorate.api.resp.server import RespServer
 from quorate.base.failure import Failure
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.crdt.changes import ADD, Change
-from quorate.node.crdt.elements import COUNTER
-from quorate.node.requests import PutRequest
+from quorate.values.elements.changes import ADD, Change
+from quorate.values.elements.elements import COUNTER
+from quorate.values.requests import PutRequest
 from tests.unit.resp_session import FakeTransport, Session, command, parse_replies
 from tests.unit.small_cluster import SmallCluster
 

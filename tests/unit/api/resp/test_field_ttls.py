@@ -9,7 +9,7 @@ import pytest
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.dynamo.versions.record import decode_record
-from quorate.node.pages.layout import paged_in
+from quorate.values.pages.layout import paged_in
 from tests.unit.isolated_sessions import Client, Clients
 
 SIZES = pytest.mark.parametrize("size", [4, 60, 300], ids=["small", "edited in place", "paged"])

@@ -11,7 +11,7 @@ import pytest
 from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetRequest
-from quorate.node.requests import PutRequest
+from quorate.values.requests import PutRequest
 from tests.unit.resp_session import Session, command
 
 KEYS = ("a", "default:a", "b", "b:c")

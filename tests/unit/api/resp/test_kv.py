@@ -10,9 +10,9 @@ from quorate.base import limits
 from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
-from quorate.node.requests import PutRequest
-from quorate.node.store import KeysRequest
-from quorate.node.versions.context_tokens import decode_context
+from quorate.interface.store import KeysRequest
+from quorate.values.requests import PutRequest
+from quorate.values.versions.context_tokens import decode_context
 from tests.unit.resp_session import Session
 
 

@@ -11,8 +11,8 @@ from quorate.api.resp.commands import all_keys
 from quorate.base.failure import Failure
 from quorate.data import listing
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.reports import key_count
-from quorate.node.reports.bucket_sizes import CountRequest
+from quorate.interface.reports.bucket_sizes import CountRequest
+from quorate.node.admin.reports import key_count
 from tests.unit.isolated_sessions import Client, Clients
 from tests.unit.user_examples import PASSWORD, user
 

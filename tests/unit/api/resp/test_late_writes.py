@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from quorate.node.requests import PutRequest
+from quorate.values.requests import PutRequest
 from tests.unit.resp_session import Session, command
 
 LIMIT_MS = 100

@@ -7,7 +7,7 @@ import pytest
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.limits import ELEMENT_NAME_BYTES_MAX, SHORT_NAME_BYTES_MAX
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.pages import partial_records
+from quorate.values.collections import partial_records
 from tests.unit.isolated_sessions import SERIALISED, Clients
 
 

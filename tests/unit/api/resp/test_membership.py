@@ -14,9 +14,9 @@ from quorate.base.failure import Failure
 from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import BucketSettings, BucketTable
 from quorate.dynamo.ring.transition import Side, StagedRing, staged
-from quorate.node.membership.metadata import read_ring
-from quorate.node.membership.plans.stages import abort, begin, next_stage
-from quorate.node.store import MembershipChange
+from quorate.interface.store import MembershipChange
+from quorate.metadata.contents import read_ring
+from quorate.metadata.placement.stages import abort, begin, next_stage
 from tests.unit.fake_store import members_of
 from tests.unit.resp_session import Session
 

@@ -11,9 +11,9 @@ from quorate.base.ports import Space
 from quorate.data.database import Database
 from quorate.data.session import Session
 from quorate.data.types import strings
-from quorate.node.notifications.expiries import ROWS
-from quorate.node.notifications.service import LEASE_MS
-from quorate.node.store import MembershipChange
+from quorate.interface.store import MembershipChange
+from quorate.node.queries.notifications.expiries import ROWS
+from quorate.node.queries.notifications.service import LEASE_MS
 from tests.unit.api.resp.three_servers import Client, Servers
 
 BOTH_KINDS = pytest.mark.parametrize("conflicts", ["siblings", "none"])

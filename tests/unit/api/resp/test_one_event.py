@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.api.resp.server import RespServer
-from quorate.node.crdt.elements import LATEST, SET
+from quorate.values.elements.elements import LATEST, SET
 from tests.unit.cluster_client import ClusterClient, server_of
 from tests.unit.element_changes import add, assert_equal_copies, behind, increment, stored
 from tests.unit.small_cluster import SmallCluster

@@ -10,8 +10,8 @@ import pytest
 from quorate.api.resp.call import handler_of
 from quorate.base import limits
 from quorate.base.failure import Failure
-from quorate.node.pages.selections import BEING_SELECTED
-from quorate.node.store import ExpiryRequest
+from quorate.interface.store import ExpiryRequest
+from quorate.values.pages.selections import BEING_SELECTED
 from tests.unit.resp_session import Session, command
 
 FAILURE = Failure("unavailable", "1 of 2 replicas answered", ["n2"])

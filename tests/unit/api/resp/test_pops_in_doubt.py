@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorate.base import limits
-from quorate.node.transactions.committer import Committer
+from quorate.node.consistent.transactions.committer import Committer
 from tests.unit.api.resp.outages import KEY, Outage
 from tests.unit.transaction_cluster import Client, TransactionCluster
 

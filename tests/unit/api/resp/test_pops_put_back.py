@@ -13,10 +13,10 @@ from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply, WriteReply
 from quorate.dynamo.requests import PutResult
-from quorate.node.leases.messages import LeaseEnd
-from quorate.node.regions.messages import FarWrite
-from quorate.node.requests import ForwardPut
-from quorate.node.store import MembershipChange
+from quorate.interface.store import MembershipChange
+from quorate.node.available.leases.messages import LeaseEnd
+from quorate.node.common.parts.messages import FarWrite
+from quorate.values.requests import ForwardPut
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import EU, US, Regions, TaggedCluster, hold_back, on_key, send
 from tests.unit.resp_session import Session

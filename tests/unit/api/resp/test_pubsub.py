@@ -8,7 +8,7 @@ import hiredis
 import pytest
 
 from quorate.base import limits
-from quorate.node.users.users import User
+from quorate.metadata.users import User
 from tests.unit.resp_session import Session, command
 from tests.unit.user_examples import PASSWORD, user
 

@@ -13,8 +13,8 @@ from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.api.resp.rights import NEEDS
 from quorate.data.rights import Need
 from quorate.dynamo.requests import GetRequest
-from quorate.node.requests import PutRequest
-from quorate.node.users.users import UserChange
+from quorate.metadata.users import UserChange
+from quorate.values.requests import PutRequest
 from tests.unit.api.resp.user_sessions import OPERATORS, key_commands, session_of
 from tests.unit.resp_session import Session, command
 from tests.unit.user_examples import PASSWORD, SHOP, as_argument, hashed, user

@@ -15,8 +15,8 @@ from quorate.api.resp.scripting.scripts import CHANNEL
 from quorate.data.rights import Need
 from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.requests import PutRequest
-from quorate.node.store import ExpiryRequest, KeysRequest
+from quorate.interface.store import ExpiryRequest, KeysRequest
+from quorate.values.requests import PutRequest
 from tests.unit.api.resp.user_sessions import OPERATORS, key_commands
 from tests.unit.isolated_sessions import SERIALISED, Client, Clients, as_text
 from tests.unit.resp_session import Session, command

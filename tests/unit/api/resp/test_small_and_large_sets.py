@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.node.pages import members
+from quorate.values.collections import members
 from tests.unit.isolated_sessions import Clients
 
 SIZE = 2_000

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from quorate.data.types import geo
-from quorate.node.pages import members
+from quorate.values.collections import members
 from tests.unit.isolated_sessions import Clients
 from tests.unit.user_examples import PASSWORD, user
 

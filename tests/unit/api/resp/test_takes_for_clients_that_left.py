@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from quorate.dynamo.quorum.messages import ForwardGet
-from quorate.node.leases.messages import TakePrepareReply
-from quorate.node.requests import ForwardPut
+from quorate.node.available.leases.messages import TakePrepareReply
+from quorate.values.requests import ForwardPut
 from tests.unit.redis_cluster import TaggedCluster, flat, hold_back, on_key, send
 from tests.unit.resp_session import Session
 from tests.unit.takes import TAKES, faults_of, left_in_doubt

@@ -9,8 +9,8 @@ import pytest
 
 from quorate.base import limits
 from quorate.base.failure import Failure
+from quorate.interface.notifications.messages import KeysChanged
 from quorate.net.messages import PeerMessage
-from quorate.node.notifications.messages import KeysChanged
 from tests.oracle.replies import Typed
 from tests.unit.api.resp.three_servers import Servers
 from tests.unit.resp_session import command

@@ -9,7 +9,7 @@ import pytest
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.failure import Failure
-from quorate.node.users.users import User
+from quorate.metadata.users import User
 from tests.unit.isolated_sessions import as_text
 from tests.unit.resp_session import Session, command
 from tests.unit.user_examples import PASSWORD, user

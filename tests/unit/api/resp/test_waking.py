@@ -8,7 +8,7 @@ import pytest
 
 from quorate.base import limits
 from quorate.dynamo.quorum.jobs import partition_of
-from quorate.node.consensus.messages import AwaitWaiters, KeyAwaited, KeyChanged
+from quorate.node.consistent.messages import AwaitWaiters, KeyAwaited, KeyChanged
 from tests.unit.isolated_sessions import Client, Clients
 from tests.unit.transaction_cluster import TransactionCluster
 

@@ -9,7 +9,7 @@ import pytest
 
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, MIB
 from quorate.cli.import_export.redis.servers import FIRST_COUNT, Command, Pace, Server, pages
-from quorate.node.pages.members import TOO_MUCH
+from quorate.values.collections.members import TOO_MUCH
 
 LARGE = bytes(4 * MIB)
 

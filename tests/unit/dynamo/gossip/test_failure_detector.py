@@ -203,7 +203,7 @@ def _get(key: bytes) -> object:
 def test_a_node_that_was_stopped_blames_nobody_when_it_goes_on() -> None:
     cluster = SmallCluster()
     replies: list[object] = []
-    from quorate.node.requests import PutRequest
+    from quorate.values.requests import PutRequest
 
     for index in range(10):
         cluster.nodes[1].put(PutRequest(b"b", b"k%d" % index, b"v", w=3), replies.append)

@@ -24,7 +24,7 @@ from quorate.dynamo.quorum.messages import Conflict, Read, ReadReply, Write, Wri
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.net.messages import PeerMessage, Status
-from quorate.node.requests import PutRequest
+from quorate.values.requests import PutRequest
 from tests.unit.small_cluster import SmallCluster
 
 KEYS = [b"k%d" % number for number in range(8)]

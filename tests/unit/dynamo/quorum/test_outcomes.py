@@ -12,11 +12,11 @@ from quorate.base.limits import GRACE_DEFAULT_MS, REGISTER_OPERATIONS_MAX
 from quorate.client.wire.protocol import Command, Safety
 from quorate.dynamo.quorum.messages import HintedWrite, Write
 from quorate.dynamo.requests import PutResult
-from quorate.node.crdt.changes import ADD, IF_ABSENT, IF_PRESENT, Change
-from quorate.node.crdt.elements import COUNTER
-from quorate.node.regions.messages import FarWrite
-from quorate.node.requests import FIRST_ATTEMPT, PutRequest
-from quorate.node.retries.recent_operations import GENERATION_ENTRIES_MAX
+from quorate.node.common.parts.messages import FarWrite
+from quorate.replica.retries.recent_operations import GENERATION_ENTRIES_MAX
+from quorate.values.elements.changes import ADD, IF_ABSENT, IF_PRESENT, Change
+from quorate.values.elements.elements import COUNTER
+from quorate.values.requests import FIRST_ATTEMPT, PutRequest
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect
 from tests.unit.outcome_cluster import KEY, KINDS, WRITABLE, OutcomeCluster, kind_of
 from tests.unit.resp_session import command

@@ -8,7 +8,7 @@ import pytest
 
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.requests import PutRequest
+from quorate.values.requests import PutRequest
 from tests.unit.small_cluster import SmallCluster
 
 COORDINATOR = 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.dynamo.quorum.messages import HintedWrite, Read, Write
-from quorate.node.crdt.messages import PartialWrite
+from quorate.values.crdt.messages import PartialWrite
 from tests.planted_bugs import caught
 from tests.unit.redis_cluster import RedisCluster
 

@@ -14,8 +14,8 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
-from quorate.node.plain.replacing import PlainPut
-from quorate.node.requests import PutRequest
+from quorate.node.available.plain.replacing import PlainPut
+from quorate.values.requests import PutRequest
 from quorate_testing.sim.record_invariants import check
 from tests.planted_bugs import caught
 from tests.unit.small_cluster import SmallCluster

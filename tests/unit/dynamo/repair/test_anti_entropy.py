@@ -13,7 +13,7 @@ from quorate.dynamo.gossip.gossip import GossipSyn
 from quorate.dynamo.repair.anti_entropy import MUCH_MOVED
 from quorate.dynamo.repair.messages import TreeRoots
 from quorate.net.waits import Wait, admission, pause, run, together
-from quorate.node.repair.anti_entropy import ranges_text
+from quorate.node.upkeep.repair.anti_entropy import ranges_text
 from tests.unit.exchange_cluster import ROOTS, damage, held, names, plant, record_of, sent
 from tests.unit.small_cluster import SmallCluster
 

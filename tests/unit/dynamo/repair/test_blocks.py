@@ -18,11 +18,11 @@ from quorate.dynamo.repair.exchange import FILL_SETTLE_PARTITIONS_MIN, SETTLE_MS
 from quorate.dynamo.repair.messages import FillKeys, LeafKeysReply, TreeRoots
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import decode_record, encode_record
+from quorate.interface.store import Admin, MembershipChange
 from quorate.net.codec import encode_messages
 from quorate.net.messages import PeerMessage, Status
 from quorate.node.messages import CODEC
-from quorate.node.restore.messages import BlockReply, WriteBlock
-from quorate.node.store import Admin, MembershipChange
+from quorate.node.upkeep.restore.messages import BlockReply, WriteBlock
 from tests.unit.bootstrap_cluster import come_back_empty, until_filled
 from tests.unit.bucket_commands import restore
 from tests.unit.exchange_cluster import damage, held, plant, record_of, sent, stored_key

@@ -17,7 +17,7 @@ from quorate.dynamo.repair.exchange import SETTLE_MS
 from quorate.dynamo.repair.messages import LeafKeys, LeafKeysReply, TreeSums
 from quorate.dynamo.versions.record import Record, Sibling, decode_record
 from quorate.net.messages import PeerMessage
-from quorate.node.versions.algebra import sync
+from quorate.values.versions.algebra import sync
 from tests.unit.exchange_cluster import (
     MOVED,
     ROOTS,

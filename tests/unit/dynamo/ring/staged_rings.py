@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import StagedRing, staged
-from quorate.node.membership.create import create_ring
-from quorate.node.membership.plans.stages import next_stage
+from quorate.metadata.placement.create import create_ring
+from quorate.metadata.placement.stages import next_stage
 from tests.property.transition_model import member
 
 DEFAULT = Quorum(3, 2, 2)

@@ -6,8 +6,8 @@ import pytest
 
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.view import BucketView, fixed_view
-from quorate.node.membership.metadata import ClusterMetadata
-from quorate.node.membership.view import NodeView
+from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.view import NodeView
 from tests.unit.dynamo.ring.staged_rings import ring_of
 
 TABLE = BucketTable().changed(b"single", {"n": "1"}).changed(b"wide", {"n": "5", "conflicts": "lww"})

@@ -13,9 +13,9 @@ from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import decode_record
+from quorate.interface.store import KeysPage, KeysRequest
 from quorate.net.messages import Status
-from quorate.node.listing.messages import Scan, ScanPosition, ScanReply
-from quorate.node.store import KeysPage, KeysRequest
+from quorate.node.queries.listing.messages import Scan, ScanPosition, ScanReply
 from tests.unit.bootstrap_cluster import (
     KEYS,
     come_back_empty,

@@ -6,7 +6,7 @@ import pytest
 
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.view import BucketView
-from quorate.node.store import KeysPage, KeysRequest
+from quorate.interface.store import KeysPage, KeysRequest
 from tests.unit.bootstrap_cluster import (
     KEYS,
     come_back_empty,

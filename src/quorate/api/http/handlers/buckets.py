@@ -21,9 +21,9 @@ from quorate.data.tables import protection
 from quorate.data.typed import typed_reads
 from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.ring.buckets import DEFAULTS, FOLLOW, BucketProperties, Conflicts, Durability, PlacementMode
-from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
-from quorate.node.store import KeysPage, KeysRequest
-from quorate.node.versions.context_tokens import encode_context
+from quorate.interface.reports.bucket_sizes import SizesPage, SizesRequest
+from quorate.interface.store import KeysPage, KeysRequest
+from quorate.values.versions.context_tokens import encode_context
 
 RegionList = Annotated[str, msgspec.Meta(max_length=REGIONS_MAX * MEMBER_TEXT_CHARACTERS_MAX)]
 Replicas = Annotated[int, msgspec.Meta(ge=1, le=REPLICAS_MAX)]

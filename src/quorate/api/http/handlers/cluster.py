@@ -10,10 +10,10 @@ from aiohttp import web
 from quorate.api.http.bodies import read_document
 from quorate.api.http.call import Call, answer_of, ask, json_answer
 from quorate.api.http.problems import Problem
-from quorate.node.membership.metadata import read_ring
-from quorate.node.reports.activity import Activity
-from quorate.node.reports.documents import RingDocument, hints_document
-from quorate.node.reports.local_control import LocalAction, LocalNodes, LocalRefusal
+from quorate.interface.local_control import LocalAction, LocalNodes, LocalRefusal
+from quorate.interface.reports.activity import Activity
+from quorate.interface.reports.documents import RingDocument, hints_document
+from quorate.metadata.contents import read_ring
 
 _LOCAL_PROBLEMS = {"unknown": "not-found", "refused": "refused", "unavailable": "unavailable"}
 

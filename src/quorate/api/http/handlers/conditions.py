@@ -26,8 +26,8 @@ from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.versions.record import Context
-from quorate.node.crdt.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
-from quorate.node.versions.context_tokens import decode_context, encode_context
+from quorate.values.elements.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
+from quorate.values.versions.context_tokens import decode_context, encode_context
 
 CONDITIONS: Final = ("If-Match", "If-None-Match", "If-Unmodified-Since")
 ATTEMPTS_MAX: Final = 8

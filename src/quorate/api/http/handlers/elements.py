@@ -23,8 +23,8 @@ from quorate.data import paged_reads
 from quorate.data.session import Operation, Session
 from quorate.data.ttls import BUCKET, expiry_after
 from quorate.data.types import counters, elements, hashes, sorted_sets
-from quorate.node.crdt.elements import COUNTER, HASH, SET, SORTED_SET, score_of, value_of, wrong_type
 from quorate.storage.element_types import Elements, ElementValue
+from quorate.values.elements.elements import COUNTER, HASH, SET, SORTED_SET, score_of, value_of, wrong_type
 
 TYPES: Final = {"hash": HASH, "set": SET, "sorted-set": SORTED_SET}
 _TEXT_TYPE: Final = "text/plain; charset=utf-8"

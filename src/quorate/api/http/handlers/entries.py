@@ -35,10 +35,10 @@ from quorate.data.types.streams import access
 from quorate.data.types.streams import entries as stream_entries
 from quorate.data.types.streams.stored import parse_id
 from quorate.dynamo.versions.record import Sibling
-from quorate.node.crdt.elements import SET
-from quorate.node.reports.key_summary import summary_of
-from quorate.node.requests import PutRequest
-from quorate.node.versions.context_tokens import decode_context, encode_context
+from quorate.values.elements.elements import SET
+from quorate.values.key_summary import summary_of
+from quorate.values.requests import PutRequest
+from quorate.values.versions.context_tokens import decode_context, encode_context
 
 PREVIEW_BYTES: Final = 200
 ROWS_DEFAULT: Final = 100

@@ -19,9 +19,9 @@ from quorate.api.http.problems import Problem
 from quorate.base.limits import HTTP_PIECE_BYTES
 from quorate.data import feeds
 from quorate.data.typed.typed_values import siblings_of
-from quorate.node.indexes.declarations import feed_change
-from quorate.node.indexes.feed_protocol import POLL_MS, WAIT_MS_MAX, Repeats
-from quorate.node.versions.context_tokens import encode_context
+from quorate.interface.feeds import POLL_MS, WAIT_MS_MAX, Repeats
+from quorate.values.indexes.declarations import feed_change
+from quorate.values.versions.context_tokens import encode_context
 
 EVENT_STREAM: Final = "text/event-stream"
 CLOSING_CHECK_MS: Final = 1_000

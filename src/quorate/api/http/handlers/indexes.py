@@ -13,7 +13,7 @@ from quorate.api.http.documents import RangeEntry
 from quorate.api.http.handlers.buckets import entries_of
 from quorate.api.http.parameters import Parameter
 from quorate.data import indexes
-from quorate.node.indexes.declarations import Index, IndexChange, IndexType
+from quorate.values.indexes.declarations import Index, IndexChange, IndexType
 
 CONDITIONS = (
     Parameter("value", "query", "Only keys whose field has this value."),

@@ -21,9 +21,9 @@ from quorate.api.http.problems import Problem
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBERS_MAX
-from quorate.node.membership.plans.losses import Loss
-from quorate.node.membership.workers import called
-from quorate.node.store import MembershipChange, Remedy
+from quorate.interface.store import MembershipChange, Remedy
+from quorate.metadata.plans.losses import Loss
+from quorate.metadata.workers import called
 
 ACCEPTED = 202
 _REFUSED = "refused"

@@ -29,7 +29,7 @@ from quorate.api.http.problems import Problem
 from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Context, Sibling
-from quorate.node.versions.context_tokens import encode_context
+from quorate.values.versions.context_tokens import encode_context
 
 MULTIPART_TYPE: Final = "multipart/mixed"
 CONTENT_TYPE_DEFAULT: Final = "application/octet-stream"

@@ -20,9 +20,9 @@ from quorate.data.conditional_writes import Condition, write_if
 from quorate.data.keys import Key
 from quorate.data.rights import Need
 from quorate.data.ttls import BUCKET
-from quorate.node.crdt.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
-from quorate.node.requests import PutRequest
-from quorate.node.versions.context_tokens import decode_context
+from quorate.values.elements.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
+from quorate.values.requests import PutRequest
+from quorate.values.versions.context_tokens import decode_context
 
 
 class ConditionDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -25,8 +25,8 @@ from quorate.data.typed import typed_puts, typed_reads
 from quorate.data.typed.typed_values import is_typed
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import Context
-from quorate.node.requests import PutRequest
-from quorate.node.versions.context_tokens import encode_context
+from quorate.values.requests import PutRequest
+from quorate.values.versions.context_tokens import encode_context
 
 _NO_BODY_MAX = 64 * 1024
 

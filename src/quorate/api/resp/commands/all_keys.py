@@ -28,8 +28,8 @@ from quorate.base.limits import SLOTS
 from quorate.data import listing
 from quorate.data.failures import Failed
 from quorate.data.key_patterns import KeyPattern
-from quorate.node.reports.bucket_sizes import CountRequest
-from quorate.node.store import Admin
+from quorate.interface.reports.bucket_sizes import CountRequest
+from quorate.interface.store import Admin
 
 LISTED_KEYS_MAX: Final = 10_000
 """DBSIZE lists this many keys with a quorum. If there are more, it has the replicas count them."""

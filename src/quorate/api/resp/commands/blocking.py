@@ -18,7 +18,7 @@ from quorate.api.resp.options import INTEGER_MAX
 from quorate.api.resp.pops import taking
 from quorate.base.errors import CallerError
 from quorate.data.types import lists, queues
-from quorate.node.crdt.elements import LIST, SORTED_SET
+from quorate.values.elements.elements import LIST, SORTED_SET
 
 _TIMEOUT_S_MAX: Final = 1e9
 _ENDS: Final = {LIST: (b"LEFT", b"RIGHT"), SORTED_SET: (b"MIN", b"MAX")}

@@ -23,7 +23,7 @@ from quorate.base import limits, steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.limits import CLIENT_NAME_BYTES_MAX
-from quorate.node.notifications.protocol import LEVEL, NEEDS_LEVEL, TRACKS
+from quorate.interface.notifications.protocol import LEVEL, NEEDS_LEVEL, TRACKS
 
 _FILTERS: Final = dict.fromkeys((b"ID", b"TYPE", b"USER", b"ADDR", b"LADDR", b"SKIPME", b"MAXAGE"), 1)
 _TYPES: Final = (b"normal", b"pubsub", b"master", b"replica", b"slave")

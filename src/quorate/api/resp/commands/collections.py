@@ -16,7 +16,7 @@ from quorate.base.limits import ELEMENTS_MAX
 from quorate.data.glob import Glob, compile_glob, matches
 from quorate.data.slices import ITEMS_PER_STEP
 from quorate.data.types import algebra, elements
-from quorate.node.crdt.elements import values
+from quorate.values.elements.elements import values
 
 _PAGE_MIN: Final = 128
 """As in Redis, a scan returns a small collection whole, whatever COUNT says."""

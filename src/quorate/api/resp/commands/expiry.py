@@ -17,7 +17,7 @@ from quorate.api.resp.options import INTEGER_MAX, flag, parse_options
 from quorate.base.errors import CallerError
 from quorate.data.ttls import BUCKET, NEVER, TTL_MS_MAX, expiry_after, ttl_until
 from quorate.data.types import expiry, strings
-from quorate.node.crdt.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
+from quorate.values.elements.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
 
 _GROUP: Final = "generic"
 _ABSENT: Final = -2

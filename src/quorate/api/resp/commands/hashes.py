@@ -19,8 +19,8 @@ from quorate.base.errors import CallerError
 from quorate.data.ttls import NEVER
 from quorate.data.types import hashes
 from quorate.data.types.hashes import Field, Fields
-from quorate.node.crdt.elements import HASH
-from quorate.node.expiry.fields import EXPIRY_MS_MAX
+from quorate.values.elements.elements import HASH
+from quorate.values.expiry.fields import EXPIRY_MS_MAX
 
 _GROUP: Final = "hash"
 _ABSENT, _FOR_EVER, _NOT_MET, _DONE, _DELETED = -2, -1, 0, 1, 2

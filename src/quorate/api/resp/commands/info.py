@@ -17,8 +17,8 @@ from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
 from quorate.base import steps
 from quorate.base.databases import NUMBERS
-from quorate.node.reports.bucket_sizes import BucketSize
-from quorate.node.users.users import Account
+from quorate.interface.reports.bucket_sizes import BucketSize
+from quorate.metadata.users import Account
 
 Fields = dict[str, object]
 

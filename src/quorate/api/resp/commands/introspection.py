@@ -20,10 +20,10 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.data.glob import compile_glob, matches
-from quorate.node.notifications.protocol import LEVEL
-from quorate.node.reports.command_log import ENTRIES_MAX, CommandLog
-from quorate.node.reports.key_summary import summary_of
-from quorate.node.store import Store
+from quorate.interface.notifications.protocol import LEVEL
+from quorate.interface.reports.command_log import ENTRIES_MAX, CommandLog
+from quorate.interface.store import Store
+from quorate.values.key_summary import summary_of
 
 _PATTERN_BYTES_MAX = 256
 _PATTERNS_MAX = 64

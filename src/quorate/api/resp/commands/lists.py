@@ -12,7 +12,7 @@ from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
 from quorate.api.resp.options import INTEGER_MAX, parse_options
 from quorate.base.errors import CallerError
 from quorate.data.types import lists, queues
-from quorate.node.crdt.elements import LIST
+from quorate.values.elements.elements import LIST
 
 _GROUP: Final = "list"
 _POSITION_OPTIONS: Final[dict[bytes, Convert]] = {

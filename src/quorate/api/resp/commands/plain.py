@@ -19,8 +19,8 @@ from quorate.data.types.counters import addition
 from quorate.data.types.elements import WRONG_TYPE
 from quorate.data.types.hashes import assignment
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
-from quorate.node.crdt.changes import ADDED
-from quorate.node.requests import PutRequest
+from quorate.values.elements.changes import ADDED
+from quorate.values.requests import PutRequest
 
 _UNITS_MS: Final = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
 _DIGITS_MAX: Final = 9

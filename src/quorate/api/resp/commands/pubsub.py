@@ -24,7 +24,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.data.failures import Failed
 from quorate.data.glob import compile_glob, matches
-from quorate.node.notifications.protocol import SUBSCRIBES
+from quorate.interface.notifications.protocol import SUBSCRIBES
 
 _GROUP: Final = "pubsub"
 _PUBLISHING: Final = ("pubsub", "loading", "stale", "fast")

@@ -16,7 +16,7 @@ from quorate.base.keyspace import split_name
 from quorate.base.limits import MIB, SCRIPT_DATA_BYTES_MAX
 from quorate.data.session import Operation
 from quorate.data.transactions.lookahead import Lookahead
-from quorate.node.users.users import Account
+from quorate.metadata.users import Account
 
 _AGAIN: Final = replies.error("ERR", "the script runs again, with what is missing")
 _WITHOUT_KEYS: Final = frozenset((b"TIME", b"PING", b"ECHO"))

@@ -18,7 +18,7 @@ from quorate.api.resp.commands.collections import (
 )
 from quorate.data.types import algebra, elements, sets
 from quorate.data.types.algebra import Operator
-from quorate.node.crdt.elements import SET
+from quorate.values.elements.elements import SET
 
 _GROUP: Final = "set"
 

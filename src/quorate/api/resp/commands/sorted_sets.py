@@ -23,10 +23,10 @@ from quorate.data.failures import Failed
 from quorate.data.keys import require_lasting_kind
 from quorate.data.types import sorted_sets
 from quorate.data.types.algebra import Operator
-from quorate.node.crdt.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
-from quorate.node.crdt.elements import SORTED_SET
-from quorate.node.crdt.rescoring import Aggregate, total
-from quorate.node.crdt.sorted_sets import Entry, Place
+from quorate.values.collections.sorted_sets import Entry, Place
+from quorate.values.elements.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
+from quorate.values.elements.elements import SORTED_SET
+from quorate.values.elements.rescoring import Aggregate, total
 
 _GROUP: Final = "sorted-set"
 _CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT, b"GT": IF_GREATER, b"LT": IF_LESS}

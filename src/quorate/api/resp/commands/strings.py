@@ -19,7 +19,7 @@ from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.ttls import TTL_MS_MAX
 from quorate.data.types import counters, generic, strings, subsequences
-from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_PRESENT
+from quorate.values.elements.changes import ALWAYS, IF_ABSENT, IF_PRESENT
 
 _GROUP: Final = "string"
 _RUNS_PER_STEP: Final = 512

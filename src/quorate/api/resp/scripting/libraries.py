@@ -27,8 +27,8 @@ from quorate.data.transactions.runner import atomically
 from quorate.data.ttls import NEVER
 from quorate.data.types import elements, hashes
 from quorate.dynamo.versions.record import Context
-from quorate.node.crdt.elements import HASH
-from quorate.node.store import Store
+from quorate.interface.store import Store
+from quorate.values.elements.elements import HASH
 
 _KEY: Final = (FUNCTIONS, b"libraries")
 _LEASE_MS: Final = 100

@@ -16,8 +16,8 @@ import hiredis
 from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown, PeerError, QuorateError, Unavailable
 from quorate.base.limits import MIB
 from quorate.cli.connections.link import reply_error
-from quorate.node.pages.members import TOO_MUCH
 from quorate.server.directory.json_files import reason
+from quorate.values.collections.members import TOO_MUCH
 
 Command = Sequence[bytes]
 Info = dict[str, str]

@@ -18,8 +18,8 @@ from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import elements
 from quorate.data.types.streams.stored import ID_MAX, Entry, Id, Stream
-from quorate.node.crdt.elements import STREAM
-from quorate.node.pages.members import TOO_MUCH
+from quorate.values.collections.members import TOO_MUCH
+from quorate.values.elements.elements import STREAM
 
 T = TypeVar("T")
 

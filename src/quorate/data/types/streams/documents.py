@@ -10,8 +10,8 @@ import msgspec
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
 from quorate.data.types.streams.stored import UNKNOWN, Consumer, Group, Head, Id, Pending, Stream, id_text, parse_id
-from quorate.node.pages.members import Members
 from quorate.storage.element_types import Elements, ElementValue
+from quorate.values.collections.members import Members
 
 _PER_STEP: Final = 1_024
 _Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]

@@ -21,11 +21,11 @@ from msgspec import msgpack
 from quorate.base.errors import CallerError
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_MAX
 from quorate.base.steps import Divided
-from quorate.node.crdt.changes import ASSIGN, REMOVE, Change
-from quorate.node.crdt.elements import STREAM
-from quorate.node.pages.layout import size_of
-from quorate.node.pages.members import TOO_MUCH, Members
 from quorate.storage.element_types import Element
+from quorate.values.collections.members import TOO_MUCH, Members
+from quorate.values.elements.changes import ASSIGN, REMOVE, Change
+from quorate.values.elements.elements import STREAM
+from quorate.values.pages.layout import size_of
 
 T = TypeVar("T")
 U = TypeVar("U")

@@ -19,7 +19,7 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
 from quorate.data.tables import protection
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.node.store import Admin, RotationStep
+from quorate.interface.store import Admin, RotationStep
 
 _UNORDERED = b"UNORDERED"
 _CLUSTER_OPTIONS: dict[bytes, Convert] = {_UNORDERED: flag, b"TIMEOUT": time_limit}

@@ -23,8 +23,8 @@ from quorate.base.ranges import COUNT_MAX
 from quorate.data.fan_out import for_each
 from quorate.data.typed.typed_values import is_typed
 from quorate.dynamo.versions.actor import EPOCH_MASK
-from quorate.node.restore.backups import KEEP_MAX, PAUSE_STAGES, Backups
-from quorate.node.restore.loaded_rows import (
+from quorate.interface.backups.backups import KEEP_MAX, PAUSE_STAGES, Backups
+from quorate.interface.backups.loaded_rows import (
     CHECKED_ROWS,
     LOADED_ROWS,
     REQUESTS_MAX,
@@ -32,8 +32,8 @@ from quorate.node.restore.loaded_rows import (
     RowEncoder,
     decode_rows,
 )
-from quorate.node.restore.merged_backups import Source
-from quorate.node.store import Admin
+from quorate.interface.merged_backups import Source
+from quorate.interface.store import Admin
 
 PATH_BYTES_MAX: Final = 4_096
 ID_BYTES_MAX: Final = 16

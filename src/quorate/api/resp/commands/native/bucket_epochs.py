@@ -15,8 +15,8 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.ranges import COUNT_MAX
 from quorate.data.tables import protection
-from quorate.node.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, SizesPage, SizesRequest
-from quorate.node.store import BucketEpochStep
+from quorate.interface.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, SizesPage, SizesRequest
+from quorate.interface.store import BucketEpochStep
 
 _STEPS: Final[dict[tuple[bytes, int], BucketEpochStep]] = {
     (b"STAGE", 3): "stage",

@@ -38,10 +38,10 @@ from quorate.data.ttls import follows_bucket
 from quorate.data.typed import typed_parts
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.record import Context, Sibling
-from quorate.node.requests import PutRequest
-from quorate.node.store import KeysRequest
-from quorate.node.transactions.snapshots import Snapshot
-from quorate.node.versions.context_tokens import decode_context
+from quorate.interface.snapshots import Snapshot
+from quorate.interface.store import KeysRequest
+from quorate.values.requests import PutRequest
+from quorate.values.versions.context_tokens import decode_context
 
 _USAGE: Final = (
     "KV.SNAPSHOT takes a bucket, and OPEN, READ id [cursor [LIFETIMES]], PART id key cursor [LIFETIMES], CLOSE id, "

@@ -42,10 +42,10 @@ from quorate.data.typed.typed_values import is_typed, siblings_of
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.record import Context, Sibling
-from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_PRESENT, IF_UNCHANGED
-from quorate.node.requests import AGE_MAX_MS, AGE_UNKNOWN, PutRequest
-from quorate.node.retries.operations import AGE_ASSUMED
-from quorate.node.versions.context_tokens import context_token, decode_context
+from quorate.values.elements.changes import ALWAYS, IF_ABSENT, IF_PRESENT, IF_UNCHANGED
+from quorate.values.plain.operations import AGE_ASSUMED
+from quorate.values.requests import AGE_MAX_MS, AGE_UNKNOWN, PutRequest
+from quorate.values.versions.context_tokens import context_token, decode_context
 
 
 class PendingKvGet(PendingReply):

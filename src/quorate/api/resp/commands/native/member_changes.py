@@ -16,7 +16,7 @@ from quorate.api.resp.command import ADMIN, Command
 from quorate.api.resp.connection import RespConnection
 from quorate.base.errors import CallerError
 from quorate.base.limits import KIB, MEMBERS_MAX
-from quorate.node.store import NO_REMEDY, MembershipChange, Remedy
+from quorate.interface.store import NO_REMEDY, MembershipChange, Remedy
 
 T = TypeVar("T")
 NAME_BYTES_MAX: Final = 256

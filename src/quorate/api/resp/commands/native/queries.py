@@ -34,10 +34,10 @@ from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data import feeds, indexes, paged_reads
 from quorate.data.session import Options, Session
 from quorate.data.typed import typed_reads
-from quorate.node.indexes.declarations import Index, IndexChange, IndexType, feed_change
-from quorate.node.indexes.feed_protocol import WAIT_MS_MAX
-from quorate.node.indexes.queries import IndexesDocument
-from quorate.node.store import KeysPage, KeysRequest
+from quorate.interface.feeds import WAIT_MS_MAX
+from quorate.interface.index_queries import IndexesDocument
+from quorate.interface.store import KeysPage, KeysRequest
+from quorate.values.indexes.declarations import Index, IndexChange, IndexType, feed_change
 
 _TYPES: Final[dict[bytes, IndexType]] = {b"": "text", b"TEXT": "text", b"NUMBER": "number"}
 _PAGE_OPTIONS: Final[dict[bytes, Convert]] = {

@@ -22,9 +22,9 @@ from quorate.base.keyspace import split_name
 from quorate.data.conditional_writes import Condition, snapshot, write_if
 from quorate.data.ttls import BUCKET
 from quorate.dynamo.ring.buckets import TTL_S_MAX
-from quorate.node.crdt.changes import IF_UNCHANGED
-from quorate.node.requests import PutRequest
-from quorate.node.versions.context_tokens import decode_context
+from quorate.values.elements.changes import IF_UNCHANGED
+from quorate.values.requests import PutRequest
+from quorate.values.versions.context_tokens import decode_context
 
 
 async def _transact(call: Call, arguments: list[bytes]) -> bytes:

@@ -17,8 +17,8 @@ from quorate.api.resp import replies
 from quorate.api.resp.command import ADMIN, ANY_NUMBER, CONNECTION, Command
 from quorate.api.resp.connection import RespConnection
 from quorate.base.errors import CallerError
-from quorate.node.users.access_keys import access_key
-from quorate.node.users.users import PasswordHash, UserChange, users_document
+from quorate.metadata.access_keys import access_key
+from quorate.metadata.users import PasswordHash, UserChange, users_document
 
 CHANGE_BYTES_MAX: Final = 16 * 1024
 _decode_change: Final = msgspec.json.Decoder(UserChange).decode

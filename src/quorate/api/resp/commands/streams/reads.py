@@ -27,7 +27,7 @@ from quorate.data.session import Session
 from quorate.data.types import queues
 from quorate.data.types.streams import access, groups
 from quorate.data.types.streams.stored import Id, Stream, parse_id
-from quorate.node.crdt.elements import STREAM
+from quorate.values.elements.elements import STREAM
 
 _VALUES: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0}
 """How many arguments follow each option."""

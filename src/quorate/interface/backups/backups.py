@@ -1,0 +1,49 @@
+"""The interface through which `quorate backup` has a node write its *part* of a backup: a copy of its own store."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from quorate.base.failure import Failure
+from quorate.interface.store import Admin
+
+ID_FORMAT: Final = "%Y%m%dT%H%M%SZ"
+"""The format of a backup's id, which is the time when it began, in UTC."""
+KEEP_MAX: Final = 10_000
+PAUSE_STAGES: Final = ("DRAIN", "FREEZE", "RENEW", "END")
+"""The stages of pausing multi-key transactions while a backup copies the stores
+(`node.consistent.transactions.backup_pause`)."""
+
+
+class Backups(Protocol):
+    """Writes and prunes one node's parts of backups. `folder` is a path on that node, with a subfolder per backup."""
+
+    def start(
+        self, folder: str, backup_id: str, full: bool, regional: bool, reply: Callable[[Admin | Failure], None]
+    ) -> None:
+        """Begin to write this node's part of the backup `backup_id`, and reply as `status` does.
+
+        `full` copies every file instead of sharing some with earlier backups. `regional` means that the backup covers
+        only this node's region. Fails with `caller` while another part is being written.
+        """
+
+    def pause(self, stage: str, reply: Callable[[Admin | Failure], None]) -> None:
+        """Move the pause of transactions to `stage`, one of `PAUSE_STAGES`. The reply's field `needed` says whether
+        this cluster needs a pause at all."""
+
+    def status(self, reply: Callable[[Admin | Failure], None]) -> None:
+        """Reply with the progress of this node's latest part. While that part is being written, the reply is delayed
+        briefly, so a client can poll in a loop."""
+
+    def record(self, backup_id: str, reply: Callable[[Admin | Failure], None]) -> None:
+        """Record on disk that the backup `backup_id` contains every acknowledged write. `quorate status` and the
+        metrics report it as the last good backup."""
+
+    def prune(self, folder: str, keep: int, good_id: str | None, reply: Callable[[Admin | Failure], None]) -> None:
+        """Keep the latest `keep` good backups in `folder`, and remove all older backups. A good backup contains every
+        acknowledged write.
+
+        `good_id` is the good backup that the caller has just made. It is None if the caller is the command line of
+        release 0.10.
+        """

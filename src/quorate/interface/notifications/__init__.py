@@ -1,0 +1,1 @@
+"""How a node and its Redis front end exchange keyspace events and invalidations. Read `protocol` first."""

@@ -1,0 +1,59 @@
+"""The interfaces between a node's notifications and its Redis front end."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final, Protocol
+
+from quorate.base.failure import Failure
+from quorate.interface.notifications.messages import Changed
+from quorate.metadata.redis_settings import RedisSettings
+
+LEVEL: Final = 10
+"""The feature level that notifications need."""
+NEEDS_LEVEL: Final = "this needs feature level 10. Upgrade all nodes, and run `quorate level raise`"
+TRACKS: Final = 1
+SUBSCRIBES: Final = 2
+"""The bits of a node's *interest*: it has clients with CLIENT TRACKING, or subscribers to keyspace events."""
+
+Event = tuple[str, bytes]
+"""The letter of an event's class in `notify-keyspace-events`, and the event's name."""
+
+
+class FrontEnd(Protocol):
+    def set_announcing(self, announces: bool) -> None:
+        """Called with `Notifications.interest != 0`, so that fast paths need no call to find that out."""
+
+    def interest(self) -> int: ...
+
+    def on_changes(self, changes: list[Changed]) -> None: ...
+
+    def on_lost(self) -> None:
+        """Any key may have changed without a report."""
+
+    def answer(self, question: list[bytes]) -> list[bytes]: ...
+
+
+class Notifications(Protocol):
+    interest: int
+    """The combined interest of all nodes. While it is 0, nothing needs to be announced."""
+
+    @property
+    def settings(self) -> RedisSettings: ...
+
+    def configure(self, changes: dict[str, object], reply: Callable[[Failure | None], None]) -> None:
+        """Change fields of `settings` by a majority vote, and reply when all reachable members use them."""
+
+    def attach(self, front_end: FrontEnd) -> None: ...
+
+    def listen(self, interest: int, reply: Callable[[], None]) -> None:
+        """Reply once all usable members send this node the changes that `interest` needs."""
+
+    def announce(self, bucket: bytes, key: bytes, events: Iterable[Event] = (), client: int = 0) -> None:
+        """Report a committed change of a key."""
+
+    def doubt(self) -> None:
+        """Report that keys may change without an announcement, now or in the next seconds."""
+
+    def ask(self, question: list[bytes], reply: Callable[[list[bytes] | Failure], None], member: int = 0) -> None:
+        """Ask the front end of `member`, or those of all other usable members, and join their answers."""

@@ -1,0 +1,50 @@
+"""The requests for the sizes of buckets and for exact counts of keys, and their results."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+import msgspec
+
+BUCKETS_PER_PAGE_MAX: Final = 1_000
+
+
+class SizesRequest(msgspec.Struct, frozen=True):
+    bucket: bytes = b""
+    """The only bucket to report, or empty for all."""
+    cursor: str = ""
+    """The cursor of the previous page, or empty for the first page."""
+    limit: int = BUCKETS_PER_PAGE_MAX
+
+
+class BucketSize(msgspec.Struct, frozen=True):
+    name: bytes
+    keys: int
+    """The number of keys that a read would find. It is exact for a small bucket whose replicas agree."""
+    size_bytes: int
+    """The size of one copy of these keys and their records, before compression."""
+    expiring: int = 0
+    """The number of keys that have a TTL."""
+    mean_ttl_ms: int = 0
+    """The mean remaining TTL of the keys that have one."""
+
+
+class SizesPage(msgspec.Struct, frozen=True):
+    buckets: list[BucketSize]
+    """The buckets that hold keys, in no useful order. A page may be short or empty, and still have a cursor."""
+    cursor: str
+    """Where the next page begins; empty on the last page."""
+    complete: bool = True
+    """False if some partition had no reachable replica. That partition's keys are then missing from the figures."""
+
+
+class CountRequest(NamedTuple):
+    """A request for the exact number of keys (`node.admin.reports.key_count`)."""
+
+    bucket: bytes
+    """The only bucket to count, or empty for all."""
+    counts: Callable[[bytes], bool]
+    """Returns True for the name of each bucket whose keys should be counted."""
+    is_wanted: Callable[[], bool]
+    """Returns False once the caller no longer needs the result, which ends the count."""

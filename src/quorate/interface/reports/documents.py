@@ -1,0 +1,264 @@
+"""The types of the documents in which a cluster reports on itself. The OpenAPI description is generated from them.
+
+Documents are passed on as the node made them, and a newer node may add fields. Readers must ignore unknown fields.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Literal
+
+import msgspec
+
+from quorate.base.members import Member
+from quorate.compat.levels import FIRST_LEVEL
+from quorate.metadata.plans.losses import Loss
+from quorate.metadata.plans.risks import Risk
+
+
+class MemberStatus(Member, frozen=True, kw_only=True):
+    """A member, with the status report that it sent."""
+
+    tokens: int
+    report: dict[str, Any]
+
+
+class ClusterDocument(msgspec.Struct, frozen=True):
+    """The cluster as one node sees it, with the report of every node that answers."""
+
+    cluster_id: str
+    ring_version: int
+    partitions: int
+    seen_by: str
+    members: list[MemberStatus]
+    feature_level: int = FIRST_LEVEL
+    """The feature level, which limits the data and message formats that nodes may use. Raise it with `quorate level
+    raise` after an upgrade."""
+    warnings: list[Risk] = []
+    regions: list[dict[str, Any]] = []
+    """One entry per region, if the cluster has several. Each has the `region`, its number of `nodes`, and how many are
+    `up`. `behind` gives its lag behind each other region: the `delay_ms` of a write, the number of undelivered `hints`,
+    and their age in seconds, `hints_s`."""
+
+
+class RingDocument(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The owner of each partition. `owners[p]` is the number of the member that owns partition p."""
+
+    cluster_id: str
+    version: int
+    partitions: int
+    members: list[Member]
+    owners: list[int]
+    further: dict[str, list[int]] = {}
+    """The partition owners in each additional region, by region name. `owners` describes only the first region."""
+
+
+class MemberDocument(Member, frozen=True, kw_only=True):
+    """A member, with its state as the answering node sees it."""
+
+    owns: int
+    state: str
+    reason: str
+    side: Literal["stays", "joins", "leaves"]
+    confirmed: int | None
+    software: str | None
+    wire_version: int | None
+
+
+class MembersDocument(msgspec.Struct, frozen=True):
+    """The members of the cluster, the nodes that are waiting to join, and those that have left."""
+
+    ring_version: int
+    members: list[MemberDocument]
+    candidates: list[dict[str, Any]]
+    departed: list[dict[str, Any]]
+
+
+class TransfersDocument(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The progress of the running change to the membership, or to buckets' n, r and w. `plan` is null if no change is
+    running."""
+
+    ring_version: int
+    forced: int
+    plan: str | None
+    stage: Literal["", "connect", "read old", "read new"] = ""
+    began_version: int = 0
+    joining: list[str] = []
+    leaving: list[str] = []
+    stopped: list[str] = []
+    buckets: list[dict[str, Any]] = []
+    """The buckets whose n, r or w change: `bucket` (null for the defaults), `before` and `after`."""
+    waiting: list[str] = []
+    blocked: list[str] = []
+    """What prevents the change from finishing, and how to resolve it."""
+    warnings: list[str] = []
+    """Only in the reply to a forced removal of members: what data is lost, and which buckets refuse requests until an
+    operator acts."""
+    losses: list[Loss] = []
+    """Only in the reply to a forced removal of members: the buckets that lose data."""
+    members: list[dict[str, Any]] = []
+    """The progress of each member: `name`, `confirmed` (its ring version), `filled` (whether it has received all its
+    data; null if it needs none), `partitions`, `partitions_left`, `received_records`, `received_bytes`, `bytes_per_s`,
+    `seconds_left` (null if unknown) and `waits_for`."""
+
+
+class HomeHints(msgspec.Struct, frozen=True):
+    """The number and size of the hints for one member."""
+
+    hints: int
+    bytes: int
+
+
+class KeptHints(msgspec.Struct, frozen=True):
+    """The hints that one node holds, by the name of the member that they are for."""
+
+    bytes: int
+    bytes_max: int
+    homes: dict[str, HomeHints]
+
+
+class HintsDocument(msgspec.Struct, frozen=True):
+    """The writes that nodes hold for replicas which could not be reached."""
+
+    hints: int
+    bytes: int
+    nodes: dict[str, KeptHints | None]
+    """The hints on each node; null if it did not answer."""
+    homes: dict[str, HomeHints]
+    """The hints on all nodes added up, by the name of the member that they are for."""
+
+
+class Measurements(msgspec.Struct, frozen=True):
+    """How many round trips to other replicas this node has measured for its staleness estimate."""
+
+    writes: int
+    reads: int
+    needed: int
+    """The number of measured writes that the node needs before it can give an estimate."""
+    window_s: float
+
+
+class Wait(msgspec.Struct, frozen=True):
+    """Quantiles of the time that a request waits, in milliseconds."""
+
+    p50: float
+    p99: float
+    p999: float
+
+
+class Within(msgspec.Struct, frozen=True):
+    """The milliseconds after a write within which 99%, 99.9% and 99.99% of reads see it."""
+
+    p99: float
+    p999: float
+    p9999: float
+
+
+class Freshness(msgspec.Struct, frozen=True):
+    """The freshness and latency that one combination of R and W would give."""
+
+    r: int
+    w: int
+    current: bool
+    """True if the bucket has this R and W now."""
+    certain: bool
+    """True if R + W > N: every read sees every acknowledged write, unless a fallback replaces a replica."""
+    fresh: list[float]
+    """For each delay in `times_ms`, the fraction of reads that see a write when they start that long after its
+    acknowledgement."""
+    fresh_elsewhere: list[float]
+    """Like `fresh`, but only for reads whose coordinator differs from the write's coordinator."""
+    fresh_within_ms: Within
+    read_wait_ms: Wait | None
+    """How long a read waits for other replicas; null if no reads were measured."""
+    write_wait_ms: Wait
+
+
+class StalenessDocument(msgspec.Struct, frozen=True, omit_defaults=True):
+    """An estimate of how soon reads see writes, from this node's measurements. If `ready` is false, `reason` says why,
+    and the estimate is omitted."""
+
+    bucket: str | None
+    seen_by: str
+    n: int
+    r: int
+    w: int
+    measured: Measurements
+    ready: bool
+    reason: str
+    replicas: int = 0
+    computed_s_ago: float = 0.0
+    trials: int = 0
+    resolution: float = 0.0
+    """The smallest fraction of stale reads that the measurements can detect. Read any fraction of fresh reads above `1
+    - resolution` as "at least `1 - resolution`"."""
+    region: str = ""
+    """The answering node's region, if the cluster has several. The estimate covers only reads and writes within this
+    region."""
+    regions: dict[str, dict[str, Any]] = {}
+    """How far each other region is behind, as in `ClusterDocument`."""
+    times_ms: list[float] = []
+    configurations: list[Freshness] = []
+
+
+class WhereDocument(msgspec.Struct, frozen=True):
+    """The replicas of a key, and what each of them holds now."""
+
+    bucket: str
+    key: str
+    slot: int
+    partition: int
+    preference_list: list[str]
+    fallbacks: list[str]
+    replicas: list[dict[str, Any]]
+
+
+class RepairDocument(msgspec.Struct, frozen=True):
+    """The progress of the last repair that was started on this node."""
+
+    state: str
+
+
+class PlanDocument(msgspec.Struct, frozen=True):
+    """A preview of a membership change. To apply it, commit its `id`, which is valid only until the ring changes."""
+
+    id: str
+    kind: str
+    joining: list[dict[str, Any]]
+    """The names and ids of the nodes that would become members."""
+    leaving: list[dict[str, Any]]
+    ring_version: int
+    partitions_moved: int
+    """The number of partitions that get another owner."""
+    fewest_moves: int
+    """The fewest partitions that any plan for this change could move, for comparison with `partitions_moved`."""
+    copies: int
+    """The number of partition replicas that would be copied to another node."""
+    bytes: int
+    """The estimated size of the data that would be copied."""
+    flows: list[dict[str, Any]]
+    """The transfers between members: `from`, `to` and the number of `partitions`."""
+    members: list[dict[str, Any]]
+    """Each member's `name` and `weight`, and the partitions that it owns and stores before and after."""
+    warnings: list[str]
+    blocked: list[str] = []
+    """Why the change could not finish now, and what to do first."""
+    consequences: list[str] = []
+    """If a region is added or removed, what happens to its data and its clients."""
+    losses: list[Loss] = []
+    """The buckets that would or might lose data, because members that store it are permanently down."""
+
+
+def hints_document(status: dict[str, Any]) -> dict[str, Any]:
+    """Extract a `HintsDocument` from the document of `Store.status`.
+
+    A node that did not answer appears as null, so that it is not mistaken for a node without hints.
+    """
+    nodes = {member["name"]: member["report"].get("hints") for member in status["members"]}
+    homes: dict[str, dict[str, int]] = {}
+    for kept in nodes.values():
+        for name, count in (kept["homes"] if kept else {}).items():
+            total = homes.setdefault(name, {"hints": 0, "bytes": 0})
+            total["hints"] += count["hints"]
+            total["bytes"] += count["bytes"]
+    in_all = {what: sum(total[what] for total in homes.values()) for what in ("hints", "bytes")}
+    return {**in_all, "nodes": nodes, "homes": dict(sorted(homes.items()))}

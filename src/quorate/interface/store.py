@@ -1,0 +1,467 @@
+"""What a node offers to `data/` and `api/`: `KeyStore` for data, and `ClusterAdmin` for operators.
+
+A result comes through a callback, exactly once, on the event loop's thread, possibly before the call returns. So a
+request needs no future and no task. "Fails with `caller`" means a reply with a `Failure` of that kind.
+
+Buckets with `conflicts=none` order their writes by consensus. A bucket's *epoch* is one generation of its contents:
+deleting or replacing the bucket starts a new one. A counter is stored as *shards*, one for each node that adds to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
+
+import msgspec
+
+from quorate.base.errors import CallerError
+from quorate.base.failure import Code, Failure
+from quorate.base.keyspace import check_bucket_name
+from quorate.base.ranges import Bucket, Count, Key, Small, WaitMs
+from quorate.dynamo.requests import Collection, GetRequest, GetResult, PutResult
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.ring.ring import Ring
+from quorate.dynamo.versions.record import Sibling
+from quorate.interface.feeds import FeedList, FeedRequest
+from quorate.interface.index_queries import EntriesPage, EntriesRequest, IndexesDocument
+from quorate.interface.merged_backups import Source
+from quorate.interface.notifications.protocol import Notifications as Notifications  # noqa: PLC0414
+from quorate.interface.reports.bucket_sizes import CountRequest, SizesPage, SizesRequest
+from quorate.metadata.users import PasswordHash, UserChange
+from quorate.values.elements.changes import ALWAYS
+from quorate.values.indexes.declarations import Index, IndexChange
+from quorate.values.pages.missing import PagesMissing
+from quorate.values.pages.page_set import PageSet
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import Transactions
+
+if TYPE_CHECKING:
+    from quorate.interface.snapshots import Snapshots
+
+
+class ExpiryRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Changes only the TTL of a key. A value that is put concurrently keeps its own TTL."""
+
+    bucket: Bucket
+    key: Key
+    expiry_ms: Count = 0
+    """The new expiry in Unix milliseconds, or 0 for never."""
+    timeout_ms: WaitMs = 0
+    strings_only: bool = False
+    """If True and the key holds a collection, leave its TTL unchanged, and return the collection in the result."""
+    conditions: Small = ALWAYS
+    """Conditions on the current TTL, like NX or GT in Redis's EXPIRE. They need a `conflicts=none` bucket."""
+
+
+class ExpiryResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The result of a TTL change: the affected values, each with its previous TTL. Empty if the key was not found."""
+
+    siblings: list[Sibling]
+    collection: Collection | None = None
+    done: bool = True
+    """False if the request's conditions were not met, so that nothing was changed."""
+
+
+KEEPS_CHANGING: Final = Failure("overloaded", Code.KEEPS_CHANGING.value, [], 10)
+TAKEN_BY_ANOTHER: Final = Failure("overloaded", Code.TAKEN_BY_ANOTHER.value, [], 10)
+OTHER_SEGMENT: Final = Code.OTHER_SEGMENT.value
+
+
+class KeysRequest(msgspec.Struct, frozen=True):
+    """A request to list the keys that begin with `prefix`. They are sorted only if the prefix contains a Redis Cluster
+    `{tag}`, which puts them all in one partition."""
+
+    bucket: bytes
+    """`ALL_BUCKETS` lists every bucket. `prefix` must then be empty, and keys are returned as `bucket:key` names."""
+    prefix: bytes = b""
+    limit: int = 100
+    cursor: str = ""
+    """The cursor of the previous page, or empty for the first page."""
+    timeout_ms: int = 0
+    start: bytes = b""
+    """If `prefix` has a `{tag}`, list only the keys from `prefix + start` on."""
+    stop: bytes = b""
+    """If `prefix` has a `{tag}`, list only the keys below `prefix + stop`. Empty means no upper bound."""
+    reverse: bool = False
+    """True to list the keys in descending order."""
+    values: bool = False
+    """True to read the keys' values too."""
+    segment: tuple[int, int] = (0, 1)
+    """(i, n): split the partitions into n groups, and list only group i. It applies to prefixes without a `{tag}`."""
+    after: bytes = b""
+    """Without a `cursor`, begin after this key. The key must contain a `{tag}`, but need not exist."""
+    among: tuple[bytes, ...] = ()
+    """With `ALL_BUCKETS`, list only these buckets; `name*` matches a prefix. Only their replicas must be reachable."""
+    deleted: bool = False
+    """True to also list deleted keys that still have a tombstone. Only for `conflicts=none`, and without `values`."""
+
+
+def partitions_of_segment(segment: tuple[int, int], partitions: int) -> range:
+    index, count = segment
+    return range(index * partitions // count, (index + 1) * partitions // count)
+
+
+class KeysPage(msgspec.Struct, frozen=True):
+    keys: list[bytes]
+    cursor: str
+    """The cursor for the next page, or empty after the last. Any page may be short or empty."""
+    results: list[GetResult] = []
+    """The value of each key, if values were requested."""
+    incomplete: bool = False
+    """True if too few replicas have answered a partial index query, so that keys may be missing or outdated."""
+
+
+FIXED_REGION: Final = "a node cannot change its region. Join a new node there, and remove this one"
+MembershipChangeKind = Literal["join", "leave", "replace", "weight", "relocate", "rename"]
+
+
+class Remedy(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """What to do if removing lost members could leave transactions half-applied. The default refuses the removal."""
+
+    delete_buckets: tuple[str, ...] = ()
+    """Delete all keys of these buckets together with the removal of the members."""
+    accept_partial_transactions: bool = False
+    """True to keep the keys, even if they hold only part of a transaction."""
+
+    def bucket_names(self) -> list[bytes]:
+        """The names in `delete_buckets` as bytes, without duplicates. Raises `CallerError` if one is invalid."""
+        names = [name.encode(errors="backslashreplace") for name in dict.fromkeys(self.delete_buckets)]
+        for name in names:
+            check_bucket_name(name)
+        return names
+
+
+NO_REMEDY: Final = Remedy()
+
+
+class MembershipChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A change of membership that an operator requests. A node is given by its name or id. To select all worker
+    processes of a host, give the common prefix of their names."""
+
+    kind: MembershipChangeKind
+    node: str = ""
+    """The node that joins, leaves, is replaced, or gets a new weight, host or zone."""
+    region: str | None = None
+    """For `join` and `leave`, a region whose nodes all join or leave. For `rename`, the region's old name."""
+    by: str = ""
+    """For `replace`, the waiting node that takes the member's place. For `rename`, the region's new name."""
+    weight: int = 0
+    """For `weight`, the new weight."""
+    host: str = ""
+    zone: str = ""
+    """For `relocate`, the new `host` and `zone`. Leave either empty to keep its current value."""
+    stopped: bool = False
+    """For `leave` and `replace`: declare the member lost, and give up any data that only it holds. The change is
+    refused if the member still answers."""
+    even_if_running: bool = False
+    """With `stopped`, continue even if the member answers."""
+    remedy: Remedy = NO_REMEDY
+    """How to treat half-applied transactions. It applies only with `stopped`."""
+
+    def check(self) -> None:
+        if self.remedy != NO_REMEDY and not (self.stopped and self.kind in ("leave", "replace")):
+            raise CallerError("--delete-bucket and --accept-partial-transactions need --stopped")
+        if self.region is None and self.kind != "rename":
+            return
+        if self.kind not in ("join", "leave", "rename"):
+            raise CallerError(FIXED_REGION)
+        if self.node:
+            raise CallerError("name a node or a region, not both")
+
+
+RotationStep = Literal["status", "begin", "finish", "finish now"]
+"""A step in changing the cluster's secret (`node.admin.secret_rotation`)."""
+
+
+BucketEpochStep = Literal["stage", "swap", "cancel", "rollback", "prune"]
+"""A step in replacing a bucket's contents atomically. `ClusterAdmin.change_bucket_epoch` describes each."""
+
+
+class Admin(msgspec.Struct, frozen=True):
+    """The reply to an admin command: a JSON document of one of the types in `interface.reports.documents`."""
+
+    document: dict[str, Any]
+
+
+RestoredRecord = tuple[bytes, bytes, bytes]
+"""(bucket, key, body) of a record from a backup."""
+
+
+class MovedCopy(Protocol):
+    """The new key that a move, such as RENAME, writes. Other regions must store it before the old key is removed."""
+
+    w: int
+    """How many replicas must acknowledge the new key, not counting fallbacks. It is 0 in a `conflicts=none` bucket."""
+
+    def store(self, timeout_ms: int, reply: Callable[[Failure | None], None]) -> None:
+        """Store the new key in the other regions. After a failure, call again. `timeout_ms=0` selects the default."""
+
+
+class HistoryBounds(NamedTuple):
+    """The limits on what a read can prove about a key's earlier writes."""
+
+    grace_ms: int
+    """A delete older than this may be undetectable, because its tombstone may have been purged."""
+    skew_ms: int
+    """The most by which a write's timestamp may be wrong, because of clock skew."""
+    reaches_all_regions: bool
+    """False if a region is unreachable, so that it may hold writes which the read did not see."""
+
+
+class KeyStore(Protocol):
+    """Reads and writes keys. Every node answers for every key."""
+
+    def get(self, request: GetRequest, reply: Callable[[GetResult | Failure], None]) -> None: ...
+
+    def put(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None: ...
+
+    def change_expiry(self, request: ExpiryRequest, reply: Callable[[ExpiryResult | Failure], None]) -> None: ...
+
+    def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None: ...
+
+    def pages(self, bucket: bytes, key: bytes) -> PageSet:
+        """This node's local pages of the key. A large collection is stored outside its record, in a tree of pages."""
+
+    def fetch_pages(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
+        """Fetch the `missing` pages of a large collection from other nodes."""
+
+    def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> MovedCopy | Failure | None:
+        """Prepare to move `source` to `target`, as in RENAME. Returns a `MovedCopy` if other regions must store the
+        target before the source is removed, a `Failure` if such a region is unreachable, and otherwise None."""
+
+    def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
+        """How far a read of this key can be trusted to show whether a retried write has already taken effect."""
+
+    def transactions(self) -> Transactions:
+        """The interface for changing several keys atomically."""
+
+    def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
+        """A bucket's properties, or the defaults for an empty name. While the properties are being changed, `after`
+        selects the new ones."""
+
+    @property
+    def serves(self) -> bool:
+        """False until this node has received the cluster's ring. Before that, `bucket_properties` may be wrong."""
+
+    @property
+    def notifications(self) -> Notifications: ...
+
+    def count(self, event: str) -> None:
+        """Increment the metric `event`. The RESP and HTTP servers use this, for example when GET resolves siblings."""
+
+
+class ClusterAdmin(Protocol):
+    """Inspects and changes the cluster: members, buckets, users, repair and restore."""
+
+    def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin | Failure], None]) -> None:
+        """Reply with the key's slot, partition and preference list, and with what each replica holds."""
+
+    def status(self, reply: Callable[[Admin | Failure], None]) -> None:
+        """Reply with a `ClusterDocument`: the cluster as this node sees it, and every reachable node's own report."""
+
+    def staleness(self, bucket: bytes, reply: Callable[[Admin | Failure], None]) -> None:
+        """Reply with a `StalenessDocument`: the estimated chance that a read sees a write, by the time since that write
+        was acknowledged. An empty `bucket` selects the default properties."""
+
+    def repair(self, bucket: bytes, reply: Callable[[Admin | Failure], None]) -> None:
+        """Start anti-entropy between this node and all others, unless such a pass is already running. It covers
+        `bucket`, or all buckets if that is empty. Replies immediately, like `repair_status`."""
+
+    def repair_status(self, reply: Callable[[Admin | Failure], None]) -> None:
+        """Reply with the progress of the latest anti-entropy pass that `repair` started."""
+
+    def buckets(self) -> dict[bytes, BucketProperties]:
+        """The properties of each bucket that was configured explicitly, by name."""
+
+    def begin_restore(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
+        """Prepare this node for a restore. The reply's `empty` is True if the node has no keys in `bucket` (b"": any).
+
+        `known_epoch` is the highest epoch of any actor id in the backup (`dynamo.versions.actor`), not a bucket's
+        epoch. New writes must use higher ones, or restored records could appear to supersede them.
+        """
+
+    def restore(
+        self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None], source: Source | None = None
+    ) -> None:
+        """Merge `records` from a backup into their replicas, and reply when W replicas have each. It is idempotent.
+
+        The reply counts the keys by outcome. `source` describes the backup, and is needed when restoring into buckets
+        that already hold keys (`interface.merged_backups`).
+        """
+
+    def hold_writes(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
+        """Refuse writes to `bucket` for `duration_ms`; 0 allows them again. An empty name selects all buckets."""
+
+    def set_bucket(self, bucket: bytes, changes: Mapping[str, str], reply: Callable[[Admin | Failure], None]) -> None:
+        """Change a bucket's properties, or the cluster's defaults if the name is empty.
+
+        Replies when all reachable members use the change. If the change has to move data, it replies without waiting,
+        and `becomes` in the reply has the future n, r and w. The reply also has `bucket` and all current properties.
+        """
+
+    def bucket_sizes(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
+        """Reply with one page of the list of non-empty buckets, and their estimated sizes."""
+
+    def count_keys(self, request: CountRequest, reply: Callable[[int | None], None]) -> None:
+        """Count the live keys exactly. Replies with None if the caller must list the keys to count them."""
+
+    def flush_buckets(self, buckets: Sequence[bytes], reply: Callable[[Admin | Failure], None]) -> None:
+        """Delete all keys of these buckets, for FLUSHDB and FLUSHALL. Unlike `delete_buckets`, it needs all members to
+        be reachable, and keeps staged or previous contents (`change_bucket_epoch`). A failure means that nothing was
+        deleted, unless its kind is `unknown`."""
+
+    def bucket_epoch(self, bucket: bytes) -> int:
+        """The id of the bucket's current epoch, under which its keys are stored."""
+
+    def delete_buckets(
+        self,
+        buckets: Sequence[bytes],
+        reply: Callable[[Admin | Failure], None],
+        if_live: int | None = None,
+        force: bool = False,
+    ) -> None:
+        """Delete all keys of these buckets, or of `ALL_BUCKETS`, by one majority vote. The buckets keep their
+        properties.
+
+        `ALL_BUCKETS` skips read-only buckets. Fails with `caller` if `buckets` names a read-only one, or if `if_live`
+        is given and is not the current epoch. Unless `force` is set, fails with `unavailable` if the unreachable
+        members are enough to acknowledge a write on their own.
+        """
+
+    def change_bucket_epoch(
+        self,
+        bucket: bytes,
+        step: BucketEpochStep,
+        staged: int,
+        reply: Callable[[Admin | Failure], None],
+        force: bool = False,
+    ) -> None:
+        """Take one step in replacing the contents of a bucket, or of `ALL_BUCKETS`.
+
+        - `stage` creates an empty epoch, to be filled while clients still use the live one.
+        - `swap` makes the staged epoch live, and `cancel` drops it. For both, `staged` must be its id.
+        - `rollback` swaps the live epoch with the previous one. If `staged` is not 0, it must be the ring version of
+          the bucket's last change.
+        - `prune` drops the previous epoch.
+
+        The reply has the epoch ids `live`, `previous` and `staged`. `force` works as in `delete_buckets`.
+        """
+
+    def set_user(
+        self, name: str, change: UserChange, password: PasswordHash | None, reply: Callable[[Admin | Failure], None]
+    ) -> None:
+        """Add a user, or change a user's rights. A `password` becomes valid in addition to the user's existing ones.
+        Replies with the list of all users, once all reachable members use the change."""
+
+    def delete_user(self, name: str, reply: Callable[[Admin | Failure], None]) -> None:
+        """Delete a user. Replies like `set_user`."""
+
+    def plan(self, change: MembershipChange, reply: Callable[[Admin | Failure], None]) -> None:
+        """Reply with a `PlanDocument` that shows what `change` would do. It changes nothing."""
+
+    def commit(self, change: MembershipChange, plan_id: str, reply: Callable[[Admin | Failure], None]) -> None:
+        """Start `change`, whose `plan_id` came from `plan`. Replies like `transfers` once the members have agreed on
+        it. Fails with `caller` if the ring has changed since the plan was made."""
+
+    def abort(self, reply: Callable[[Admin | Failure], None]) -> None:
+        """Undo the running membership change if that is still possible. Replies like `transfers`."""
+
+    def force(
+        self,
+        lost: list[str],
+        reply: Callable[[Admin | Failure], None],
+        even_if_running: bool = False,
+        remedy: Remedy = NO_REMEDY,
+    ) -> None:
+        """Remove the members `lost` without a vote, for when a majority is permanently gone. Data that only they hold
+        is given up. Replies like `transfers`.
+
+        Fails with `caller` if one of them still answers and `even_if_running` is False. It also does if transactions
+        could remain half-applied and `remedy` does not say what to do about them.
+        """
+
+    def preview_force(
+        self, lost: list[str], reply: Callable[[Admin | Failure], None], remedy: Remedy = NO_REMEDY
+    ) -> None:
+        """A dry run of `force`. The reply has `warnings`, `losses`, and in `blocked` any reason to refuse it."""
+
+    def transfers(self, reply: Callable[[Admin | Failure], None]) -> None:
+        """Reply with a `TransfersDocument`, which shows the progress of the running membership change."""
+
+    def members(self, reply: Callable[[Admin | Failure], None]) -> None:
+        """Reply with a `MembersDocument`, which lists the members and the nodes that are waiting to join."""
+
+    def rotate_secret(self, step: RotationStep, reply: Callable[[Admin | Failure], None]) -> None:
+        """Take one step in rotating the cluster's secret. Repeating a step has no effect.
+
+        The reply has `ring_version`, `rotating`, `missing` (the members that lack the new secret) and `owes` (whether a
+        removed node may still have writes to hand over). While `missing` or `owes` is set, the step `finish` fails with
+        `caller`. The step `finish now` succeeds anyway, and locks those nodes out.
+        """
+
+    def feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
+        """Reply with the cluster's `feature_level`, which selects the data formats in use, and with the highest level
+        that each member supports (`supported`; null if it did not answer)."""
+
+    def raise_feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
+        """Raise the feature level to the highest that all members support, and reply like `feature_level`. Fails with
+        `unavailable` if a member does not answer, and with `caller` if one supports no higher level."""
+
+    def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
+        """Send a Pub/Sub message to the subscribers on all other nodes. Delivery is not guaranteed."""
+
+    def on_published(self, deliver: Callable[[bytes, bytes, bool], None]) -> None:
+        """From now on, call `deliver(channel, message, sharded)` for each Pub/Sub message from another node."""
+
+    def ring(self) -> Ring:
+        """The current ring, including any change of membership or replication that is in progress."""
+
+    def self_number(self) -> int: ...
+
+    def reachable(self, member: int) -> bool:
+        """True if `member` seems to be up. For this node's own number, True unless it is read-only or not serving."""
+
+    def level(self) -> int:
+        """The cluster's feature level, which selects the data formats in use (`base.feature_level`)."""
+
+    def confirm_ring(self, reply: Callable[[Failure | None], None]) -> None:
+        """Make sure that this node's ring is up to date. Replies with None once this node has every ring that a
+        majority had when the call began, and a majority has this node's ring."""
+
+    def lacking(self) -> str:
+        """Why clients should use another node for now, or empty if this one is ready
+        (`node.admin.reports.readiness`)."""
+
+
+class Indexes(Protocol):
+    """The node's interface for secondary indexes and change feeds. `data.indexes` and `data.feeds` call it."""
+
+    def declared(self, bucket: bytes) -> tuple[Index, ...]: ...
+
+    def entries(self, request: EntriesRequest, reply: Callable[[EntriesPage | Failure], None]) -> None:
+        """Read a page of index entries from the replicas. Fails with `unavailable` while the index is being built."""
+
+    def feeds(self) -> list[bytes]:
+        """The buckets that have a change feed."""
+
+    def feed_lists(self, request: FeedRequest, reply: Callable[[dict[int, FeedList] | Failure], None]) -> None:
+        """Read each member's change feed after the cursor. Fails with `caller` if the cursor is too old."""
+
+    def wait_for_feed(self, bucket: bytes, since_ms: float, timeout_ms: float, reply: Callable[[bool], None]) -> None:
+        """Reply with True as soon as the feed may have changed since a `feed_lists` call that began at the monotonic
+        time `since_ms`, or with False after `timeout_ms`."""
+
+    def change(self, change: IndexChange, reply: Callable[[IndexesDocument | Failure], None]) -> None:
+        """Create and drop indexes by one majority vote. The reply does not wait until existing keys are indexed."""
+
+    def progress(self, bucket: bytes, reply: Callable[[IndexesDocument | Failure], None]) -> None: ...
+
+
+class Store(KeyStore, ClusterAdmin, Protocol):
+    """One node, with all its interfaces."""
+
+    @property
+    def indexes(self) -> Indexes: ...
+
+    @property
+    def snapshots(self) -> Snapshots: ...

@@ -1,0 +1,14 @@
+"""The cluster's metadata: the ring, bucket properties, users and indexes, and the rules for changing them.
+
+Read `contents` first: it is the one value on which all nodes agree. Each row may use the rows below it:
+
+    current_ring       stores the version that this node uses
+    view               turns that version into lookup tables
+    plans              derives the next version from an operator's request
+    contents           the value itself, which includes `users`, `secrets` and `bucket_epochs`
+    paxos              the rules that decide each version
+    placement          which members store a partition
+
+A node acts only on a ring that it has stored durably, and never returns to an older one. A replica executes a request
+only under the ring version of its sender. `node.common.ring` and `node.admin` run these rules on a node.
+"""

@@ -1,0 +1,213 @@
+"""A *bucket epoch* is one generation of a bucket's contents. The ring maps each bucket's name to the id of its live
+epoch, so one ring change deletes or replaces all its keys.
+
+Records are stored under the name and the id (`base.keyspace.stored_bucket`). Every bucket begins in bucket epoch 0,
+which is stored under the name alone. A new id is the version of the ring that introduces it, so none is used twice.
+
+    live      clients read and write it
+    staged    a load or a restore is writing to it
+    previous  it was live before the last swap, and a rollback returns to it
+    dropped   any other: no request reaches it, and each node removes its records in the background
+
+An `Entry` holds a bucket's ids. Buckets without their own entry use a shared one, so deleting or replacing all buckets
+takes constant work. The entry of a bucket that stays empty is removed in the end
+(`node.upkeep.buckets.vacant_buckets`).
+
+A range delete would not do: buckets share hash trees, and a node that was away would bring the records back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import UNSET, Meta, UnsetType
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import ALL_BUCKETS, bucket_epoch_of, bucket_name, stored_bucket
+from quorate.base.ranges import Bucket, Count
+
+ENTRIES_MAX: Final = 20_000
+"""The most buckets that can have their own `Entry`. A bucket gets one when it is deleted or replaced individually."""
+FREED_TOGETHER_MAX: Final = 128
+NOT_STAGED: Final = "the load was cancelled: the bucket was deleted, or another load of it has begun"
+
+
+class Entry(msgspec.Struct, frozen=True, array_like=True):
+    """The ids of one bucket's live, previous and staged epochs."""
+
+    live: Count = 0
+    previous: Count | None = None
+    staged: Count | None = None
+    changed: Count = 0
+    """The ring version in which this entry last changed."""
+
+    def kept(self) -> list[int]:
+        return [number for number in (self.live, self.previous, self.staged) if number is not None]
+
+
+class BucketEpochs(msgspec.Struct, frozen=True):
+    """The epochs of all buckets. The table is immutable: its methods return a changed copy, or raise `CallerError`.
+
+    The argument `version` is the version of the ring that will hold the changed table. The name `ALL_BUCKETS` stands
+    for every bucket.
+    """
+
+    shared: Entry = Entry()
+    buckets: Annotated[dict[Bucket, Entry], Meta(max_length=ENTRIES_MAX)] = {}
+    changed: Count = 0
+    """The ring version in which any entry last changed."""
+    swapped: Count = 0
+    """The ring version of the last swap or rollback."""
+    closed: Annotated[list[Bucket], Meta(max_length=FREED_TOGETHER_MAX)] | UnsetType = UNSET
+    """Empty buckets whose entries are about to be removed (`node.upkeep.buckets.vacant_buckets`). Writes to them
+    wait."""
+    closed_at: Count | UnsetType = UNSET
+    """The ring version that added the buckets to `closed`."""
+    freed: Count | UnsetType = UNSET
+    """The value of `closed_at` when entries were last removed. Epochs up to this id count as dropped unless in use."""
+
+    def entry(self, name: bytes) -> Entry:
+        return self.buckets.get(name, self.shared)
+
+    def live(self, name: bytes) -> bytes:
+        """The name, including the live epoch's id, under which the records of bucket `name` are stored."""
+        return stored_bucket(name, self.buckets.get(name, self.shared).live)
+
+    def read_as(self, bucket: bytes) -> bytes:
+        """The stored name (bucket name plus epoch id) that a read should use. This is `bucket` itself if it names a
+        live or staged epoch, and otherwise the name of the live epoch."""
+        return self.live(bucket_name(bucket)) if self.is_retired(bucket) else bucket
+
+    def is_live(self, stored: bytes) -> bool:
+        return self.entry(bucket_name(stored)).live == bucket_epoch_of(stored)
+
+    def is_retired(self, stored: bytes) -> bool:
+        """True if the epoch in this stored bucket name is neither live nor staged."""
+        entry = self.entry(bucket_name(stored))
+        return bucket_epoch_of(stored) not in (entry.live, entry.staged)
+
+    def is_dropped(self, stored: bytes) -> bool:
+        """True if the epoch in this stored bucket name is dropped, so that its records may be removed.
+
+        An id that is newer than the bucket's entry does not count as dropped. It comes from a conflicting ring, which
+        is about to be merged with this one.
+        """
+        entry, number = self.entry(bucket_name(stored)), bucket_epoch_of(stored)
+        return number <= max(entry.changed, self.freed or 0) and number not in entry.kept()
+
+    def is_closed(self, stored: bytes) -> bool:
+        return self.closed is not UNSET and bucket_name(stored) in self.closed
+
+    def keeps_several(self, name: bytes) -> bool:
+        """True if the bucket has a previous or a staged bucket epoch."""
+        entries = [self.entry(name), *(self.buckets.values() if name == ALL_BUCKETS else ())]
+        return any(entry.previous is not None or entry.staged is not None for entry in entries)
+
+    def deleted(self, names: Sequence[bytes], version: int, spared: Collection[bytes] = ()) -> BucketEpochs:
+        """Give these buckets an empty live epoch, and drop all their others. `spared` buckets stay as they are."""
+        empty = Entry(version, changed=version)
+        if ALL_BUCKETS in names:
+            return self._with(empty, {name: self.entry(name) for name in spared}, version)
+        return self._with(self.shared, {**self.buckets, **dict.fromkeys(names, empty)}, version)
+
+    def flushed(self, names: Sequence[bytes], version: int, spared: Collection[bytes] = ()) -> BucketEpochs:
+        """Give these buckets an empty live epoch, for a client's flush. Unlike `deleted`, this keeps their staged and
+        previous epochs."""
+
+        def emptied(entry: Entry) -> Entry:
+            return replace(entry, live=version, changed=version)
+
+        if ALL_BUCKETS not in names:
+            return self._with(self.shared, self.buckets | {name: emptied(self.entry(name)) for name in names}, version)
+        entries = {name: emptied(entry) for name, entry in self.buckets.items()}
+        return self._with(emptied(self.shared), entries | {name: self.entry(name) for name in spared}, version)
+
+    def with_staged(self, name: bytes, version: int) -> BucketEpochs:
+        """Stage an empty epoch with the id `version`, in place of any that was staged before."""
+        return self._each(name, version, lambda entry: replace(entry, staged=version))
+
+    def without_staged(self, name: bytes, staged: int, version: int) -> BucketEpochs:
+        return self._each(name, version, lambda entry: replace(entry, staged=None) if entry.staged == staged else entry)
+
+    def swapped_in(self, name: bytes, staged: int, version: int) -> BucketEpochs:
+        """Make the staged epoch live. The epoch that was live becomes the previous epoch."""
+
+        def swap(entry: Entry) -> Entry:
+            if entry.staged != staged:
+                raise CallerError(NOT_STAGED)
+            return Entry(staged, entry.live)
+
+        return replace(self._each(name, version, swap), swapped=version)
+
+    def rolled_back(self, name: bytes, version: int) -> BucketEpochs:
+        """Exchange the live and the previous epoch.
+
+        `ALL_BUCKETS` undoes the last swap of all buckets, except for those that were deleted or replaced after it.
+        """
+        named = self.entry(name)
+        if named.previous is None:
+            raise CallerError("there is nothing to roll back to: only a load or `restore --replace` keeps the old keys")
+
+        swapped_in = max(named.live, named.previous)
+
+        def swap(entry: Entry) -> Entry:
+            if entry.previous is None or max(entry.live, entry.previous) != swapped_in:
+                return entry
+            if (entry.live == swapped_in) != (named.live == swapped_in):
+                return entry  # This bucket has already been rolled back individually.
+            return replace(entry, live=entry.previous, previous=entry.live)
+
+        return replace(self._each(name, version, swap), swapped=version)
+
+    def without_previous(self, name: bytes, version: int) -> BucketEpochs:
+        return self._each(name, version, lambda entry: replace(entry, previous=None))
+
+    def merged(self, other: BucketEpochs, version: int) -> BucketEpochs:
+        """Merge this table with that of a conflicting ring of the same version. For each bucket, the later change
+        wins."""
+
+        def later(name: bytes) -> Entry:
+            return max(self.entry(name), other.entry(name), key=lambda entry: entry.changed)
+
+        theirs = [name for name, entry in other.buckets.items() if entry.changed > (self.freed or -1)]
+        entries = {name: later(name) for name in [*self.buckets, *theirs]}
+        found = self._with(later(ALL_BUCKETS), entries, version)
+        return self if (found.shared, found.buckets) == (self.shared, self.buckets) else replace(found, swapped=version)
+
+    def with_closed(self, names: list[bytes], version: int) -> BucketEpochs:
+        return replace(self, closed=names, closed_at=version)
+
+    def without(self, names: Collection[bytes]) -> BucketEpochs:
+        """Remove the entries of the closed buckets in `names`, and reopen all buckets."""
+        return replace(
+            self,
+            buckets={name: entry for name, entry in self.buckets.items() if name not in names},
+            closed=UNSET,
+            closed_at=UNSET,
+            freed=self.closed_at if names else self.freed,
+        )
+
+    def _each(self, name: bytes, version: int, change: Callable[[Entry], Entry]) -> BucketEpochs:
+        def changed(entry: Entry) -> Entry:
+            return replace(change(entry), changed=version)
+
+        if name != ALL_BUCKETS:
+            return self._with(self.shared, {**self.buckets, name: changed(self.entry(name))}, version)
+        return self._with(changed(self.shared), {one: changed(entry) for one, entry in self.buckets.items()}, version)
+
+    def _with(self, shared: Entry, buckets: dict[bytes, Entry], version: int) -> BucketEpochs:
+        buckets = {name: entry for name, entry in buckets.items() if entry != shared}
+        if len(buckets) > ENTRIES_MAX:
+            raise CallerError(
+                f"{ENTRIES_MAX} different buckets have been deleted or loaded, which is the limit. Reuse their names. "
+                "Empty ones stop counting while all members are up"
+            )
+        closed = [name for name in self.closed or () if buckets.get(name) == self.entry(name)]
+        return replace(self, shared=shared, buckets=buckets, changed=version, closed=closed or UNSET)
+
+
+UNUSED: Final = BucketEpochs()
+"""The table of a cluster in which no bucket was ever deleted or replaced."""

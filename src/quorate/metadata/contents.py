@@ -1,0 +1,347 @@
+"""Cluster metadata: the ring, bucket properties, users and indexes, as one value that the members decide by Paxos.
+
+All of it shares the ring's version. So concurrent changes are applied in turn, and the ring version in a request also
+identifies the bucket properties that it used. A *plan* is a change of members or quorums that takes several versions.
+Its two *sides* are the states before and after it (`dynamo.ring.transition`).
+
+`to_value` and `of_value` convert to and from Paxos's `RingValue`. Field names are encoded, so never rename a field.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from enum import Enum, auto
+from typing import Annotated, Final, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError, PeerError
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.base.limits import SLOTS
+from quorate.base.ranges import BucketOrAll, Count, Hash, Small, Text
+from quorate.compat.levels import FIRST_LEVEL
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable, majority
+from quorate.dynamo.ring.ring import Ring
+from quorate.dynamo.ring.schemes import TOGETHER, Quorum
+from quorate.dynamo.ring.transition import Side, StagedRing, side_of
+from quorate.metadata.bucket_epochs import UNUSED, BucketEpochs
+from quorate.metadata.paxos.protocol import RING_BYTES_MAX, RingValue
+from quorate.metadata.placement.regions import (
+    bits_of,
+    deciding_bits,
+    members_by_region,
+    owners_by_region,
+    regions_keeping,
+    regions_of,
+    sizes_of,
+)
+from quorate.metadata.redis_settings import RedisSettings
+from quorate.metadata.secrets import ACCEPTED_MAX, ClusterSecret
+from quorate.metadata.users import USERS_MAX, User, without_passwords
+from quorate.values.indexes.declarations import NO_INDEXES, IndexTable
+from quorate.values.transactions.traces import Traces
+
+SideT = TypeVar("SideT", Side, StagedRing)
+PAST_MAX: Final = 32
+"""The number of earlier rings whose digests a ring keeps."""
+BUCKETS_MAX = 10_000
+"""The most buckets that may have settings of their own."""
+_REDIS_DEFAULTS: Final = RedisSettings()
+
+
+class Migration(msgspec.Struct, frozen=True):
+    """What a cluster records when it is upgraded from an older release with a lower feature level (`compat.rings`)."""
+
+    untraced: Traces
+    """The buckets that may hold records written by transactions before the upgrade. Older releases did not mark such
+    records, so they cannot be told from others."""
+
+
+class ClusterMetadata(msgspec.Struct, frozen=True):
+    """Everything on which all nodes must agree."""
+
+    ring: StagedRing
+    buckets: BucketTable
+    former: BucketTable | None = None
+    """The value of `buckets` before the current plan. None unless the plan changes a bucket's quorum or `conflicts`."""
+    past: Annotated[list[Hash], msgspec.Meta(max_length=PAST_MAX)] = []
+    """The digests of the preceding rings, oldest first. The list starts empty when a cluster is created, migrated from
+    an older release, or split off with `quorate detach`."""
+    secrets: Annotated[list[ClusterSecret], msgspec.Meta(max_length=ACCEPTED_MAX)] = []
+    """The secrets that members accept, oldest first. There are two during a rotation."""
+    users: Annotated[dict[Text, User], msgspec.Meta(max_length=USERS_MAX)] = {}
+    raised_level: Small | msgspec.UnsetType = msgspec.UNSET
+    """The feature level (`base.feature_level`). Rings stored by old releases lack it, which means `FIRST_LEVEL`."""
+    from_first_release: bool | msgspec.UnsetType = msgspec.UNSET
+    """True if the cluster was upgraded from the first release's data format. Otherwise the field is not encoded."""
+    used_bucket_epochs: BucketEpochs | msgspec.UnsetType = msgspec.field(
+        default=msgspec.UNSET, name="used_bucket_generations"
+    )
+    """The field behind the property `bucket_epochs`. It stays unset until a bucket is deleted or replaced."""
+    used_indexes: IndexTable | msgspec.UnsetType = msgspec.UNSET
+    """The field behind the property `indexes`. It stays unset until an index is created."""
+    used_switching: Annotated[dict[BucketOrAll, Count], msgspec.Meta(max_length=BUCKETS_MAX)] | msgspec.UnsetType = (
+        msgspec.UNSET
+    )
+    """The field behind the property `switching`. It is unset while no bucket is listed there."""
+    last_conversion: Count | msgspec.UnsetType = msgspec.UNSET
+    """The ring version that began the last completed change of a bucket's `conflicts` mode. Such a change waits for
+    every member, so all have reached this version."""
+    migration: Migration | msgspec.UnsetType = msgspec.UNSET
+    """Set only in a cluster that was upgraded from an older release. Quorate 0.10 does not know this field, and drops
+    it from the rings that it proposes."""
+    used_redis: RedisSettings | msgspec.UnsetType = msgspec.UNSET
+    """The field behind the property `redis`. It needs feature level 10."""
+
+    @property
+    def redis(self) -> RedisSettings:
+        return _REDIS_DEFAULTS if self.used_redis is msgspec.UNSET else self.used_redis
+
+    @property
+    def switching(self) -> dict[bytes, int]:
+        """Maps each empty bucket (or `DEFAULTS`) whose `conflicts` mode is changing to the ring version that began the
+        change.
+
+        From that version on, the bucket's writes need a majority (`values.conversion_rules`).
+        """
+        return {} if self.used_switching is msgspec.UNSET else self.used_switching
+
+    @property
+    def indexes(self) -> IndexTable:
+        return NO_INDEXES if self.used_indexes is msgspec.UNSET else self.used_indexes
+
+    @property
+    def bucket_epochs(self) -> BucketEpochs:
+        return UNUSED if self.used_bucket_epochs is msgspec.UNSET else self.used_bucket_epochs
+
+    @property
+    def first_release_names(self) -> bool:
+        """True if the key `default:x` is another name for the key `x`, as it was in the first release."""
+        return self.from_first_release is True
+
+    @property
+    def level(self) -> int:
+        return FIRST_LEVEL if self.raised_level is msgspec.UNSET else self.raised_level
+
+    def at_level(self, level: int) -> ClusterMetadata:
+        return replace(self, raised_level=level)
+
+    def next_version(self) -> ClusterMetadata:
+        """Return the same metadata with the next ring version, as the basis of a change that needs no plan."""
+        return replace(self, ring=replace(self.ring, version=self.ring.version + 1))
+
+    def public(self) -> ClusterMetadata:
+        """Return a copy without secrets and password hashes, for nodes that are not members."""
+        return replace(self, secrets=[], users=without_passwords(self.users))
+
+    def quorums(self) -> dict[bytes, Quorum]:
+        """Return the quorum of `DEFAULTS`, followed by that of each bucket with settings of its own."""
+        after, regions = self.buckets.all_properties(), regions_of(self.ring)
+        transition = self.ring.transition
+        sizes = sizes_of(self.ring if transition is None else transition.after)
+        sizes_before = sizes if transition is None else sizes_of(transition.before)
+        if self.former is None and list(sizes.items()) == list(sizes_before.items()):
+            return {name: _quorum_of(found, regions, sizes) for name, found in after.items()}
+        before = after if self.former is None else self.former.all_properties()
+        found = {}
+        for name in {**after, **before}:
+            quorum = _quorum_of(after.get(name, after[DEFAULTS]), regions, sizes)
+            former = _quorum_of(before.get(name, before[DEFAULTS]), regions, sizes_before)
+            if quorum.regions != former.regions:
+                every = (1 << len(regions)) - 1
+                quorum = replace(quorum, regions=quorum.regions or every)
+                former = replace(former, regions=former.regions or every)
+            found[name] = quorum if quorum == former else replace(quorum, former=former)
+        return found
+
+    def read_table(self) -> BucketTable:
+        """Return the bucket properties that reads use now. A plan's new quorums apply only from the stage READ_NEW."""
+        transition = self.ring.transition
+        if self.former is None or transition is None or not transition.reads_before:
+            return self.buckets
+        return self.buckets.with_quorums_of(self.former, several_regions=len(regions_of(self.ring)) > 1)
+
+
+def _quorum_of(properties: BucketProperties, regions: Sequence[str], sizes: Mapping[str, int]) -> Quorum:
+    """Return a bucket's quorum. `sizes` is the number of members in each region.
+
+    If several regions vote together on a `conflicts=none` bucket, r and w are a majority of all their replicas.
+    """
+    bits, n, r, w = bits_of(properties, regions), properties.n, properties.r, properties.w
+    copied = False
+    if properties.serialised:
+        bits = deciding_bits(properties, sizes, regions)
+        copied = len(regions) > 1 and not properties.regions
+    if bits & TOGETHER:
+        r = w = majority(sum(min(n, sizes[region]) for region in regions_keeping(sizes, regions, n, bits)))
+    return Quorum(n, r, w, regions=bits, copied=copied, pinned_to=properties.pin)
+
+
+def read_ring(ring: Ring) -> Ring:
+    """Return a ring with only the members and owners that serve reads now. During a plan, that is one of its sides."""
+    transition = ring.transition if isinstance(ring, StagedRing) else None
+    if transition is None:
+        return ring
+    side = transition.before if transition.reads_before else transition.after
+    return Ring(ring.cluster_id, ring.version, side.members, side.owners, side.further)
+
+
+def quorums(metadata: ClusterMetadata) -> list[Quorum]:
+    """Return every combination of n, r and w that a bucket has, starting with the default."""
+    return list(dict.fromkeys(metadata.quorums().values()))
+
+
+def voters(ring: StagedRing) -> tuple[int, ...]:
+    """Return the members that vote on the successor of `ring`: those that serve reads and are not declared lost.
+
+    A joining node has no vote until it serves reads. So if it fails earlier, the others can still abort the join.
+    """
+    members = read_ring(ring).members
+    living = sorted(member.number for member in members if member.number not in ring.stopped)
+    return tuple(living or sorted(member.number for member in members))
+
+
+def to_value(metadata: ClusterMetadata, forced: int) -> RingValue:
+    """Encode `metadata` for Paxos. Raises `CallerError` if it is too large."""
+    if len(metadata.buckets.buckets) > BUCKETS_MAX:
+        raise CallerError(f"{BUCKETS_MAX} buckets have properties of their own, and there may be no more")
+    if len(metadata.switching) > BUCKETS_MAX:
+        raise CallerError("too many buckets are changing conflicts; try again later")
+    body = msgspec.msgpack.encode(metadata)
+    if len(body) > RING_BYTES_MAX:
+        raise CallerError(f"ring and bucket properties would take {len(body)} bytes; the limit is {RING_BYTES_MAX}")
+    ring = metadata.ring
+    return RingValue(ring.cluster_id, forced, ring.version, voters(ring), body)
+
+
+def following(base: RingValue, metadata: ClusterMetadata, forced: int) -> RingValue:
+    """Encode `metadata` as the successor of the ring `base`, with the digest of `base` appended to `past`."""
+    past = [*of_value(base).past, base.id.digest][-PAST_MAX:]
+    return to_value(replace(metadata, past=past), forced)
+
+
+def leaves_out(past: Sequence[int], ring: RingValue, older: RingValue) -> bool:
+    """True if `ring` does not descend from `older`. `past` holds the digests of the predecessors of `ring`.
+
+    Also returns False if the answer is unknown. That happens if `past` does not reach back to `older`, or if `older`
+    lists no predecessors itself, because an upgrade may then have changed its digest.
+    """
+    near = ring.forced == older.forced and 0 < ring.version - older.version <= len(past)
+    return near and older.id.digest not in past and bool(of_value(older).past)
+
+
+class Fate(Enum):
+    """The outcome of a proposal, as far as the newest ring shows it."""
+
+    OPEN = auto()
+    """The proposal may still be decided."""
+    DECIDED = auto()
+    """The proposal was decided, possibly through another proposer."""
+    PASSED_OVER = auto()
+    """Another ring was decided in its place."""
+    UNKNOWN = auto()
+
+
+def fate_of(proposed: RingValue | None, newest: RingValue, metadata: ClusterMetadata) -> Fate:
+    if proposed is None or newest.position < proposed.position:
+        return Fate.OPEN
+    if newest == proposed or proposed.id.digest in metadata.past:
+        return Fate.DECIDED
+    replaced = newest.position == proposed.position or leaves_out(metadata.past, newest, proposed)
+    return Fate.PASSED_OVER if replaced else Fate.UNKNOWN
+
+
+def of_value(value: RingValue) -> ClusterMetadata:
+    """Decode and validate a ring. Raises `PeerError` if it is invalid, or has an unsupported feature level."""
+    try:
+        metadata = _decode(value.body)
+    except (ValueError, RecursionError) as error:
+        raise PeerError(f"the ring that was told of cannot be read: {error}") from error
+    if metadata.level < FEATURE_LEVEL_MIN:
+        raise PeerError(f"a ring has feature level {metadata.level}, and this version needs {FEATURE_LEVEL_MIN}")
+    if metadata.level > FEATURE_LEVEL_MAX:
+        raise PeerError(f"the cluster has feature level {metadata.level}, which needs a newer version of Quorate")
+    ring = metadata.ring
+    if (ring.cluster_id, ring.version, voters(ring)) != (value.cluster_id, value.version, value.voters):
+        raise PeerError("a ring that was told of is not the one that its envelope says")
+    sides = [side_of(ring)]
+    if ring.transition is not None:
+        sides += [ring.transition.before, ring.transition.after]
+    if SLOTS % len(ring.owners):
+        raise PeerError(f"a ring that was told of has {len(ring.owners)} partitions, which is no power of two")
+    known = {member.number: True for member in ring.members}
+    for side in sides:
+        members = {member.number: True for member in side.members}
+        if len(side.owners) != len(ring.owners) or any(number not in known for number in members):
+            raise PeerError("a ring that was told of has not the same partitions and members on both sides")
+        if any(owner not in members for owner in side.owners):
+            raise PeerError("in a ring that was told of, partitions are owned by numbers that no member has")
+    for side in sides if ring.transition is None else sides[1:]:
+        _check_regions(side)
+    _check_tables(metadata)
+    return metadata
+
+
+def _check_regions(side: Side) -> None:
+    """Raise `PeerError` unless each region has an owner for every partition among its own members."""
+    members = {region: {one.number: True for one in found} for region, found in members_by_region(side.members).items()}
+    owners = owners_by_region(side)
+    if members.keys() != owners.keys() or len(owners) != 1 + len(side.further):
+        raise PeerError("a ring that was told of has not the same regions as its members")
+    for region, found in owners.items():
+        if len(found) != len(side.owners) or any(owner not in members[region] for owner in found):
+            raise PeerError("in a ring that was told of, partitions are owned by members of another region")
+
+
+def without_secrets(value: RingValue) -> RingValue:
+    """Return `value` without secrets and password hashes, for nodes that are not members."""
+    metadata = of_value(value)
+    public = metadata.public()
+    return value if public == metadata else to_value(public, value.forced)
+
+
+def without_newer_secrets(value: RingValue) -> RingValue:
+    """Return the ring `value` for a node that has left the cluster: during a secret rotation, without the new
+    secret."""
+    metadata = of_value(value)
+    if len(metadata.secrets) < 2:
+        return value
+    return to_value(replace(metadata, secrets=metadata.secrets[:1]), value.forced)
+
+
+def _check_tables(metadata: ClusterMetadata) -> None:
+    """Raise `PeerError` if any bucket has invalid properties."""
+    try:
+        for table in (metadata.buckets, metadata.former):
+            for properties in table.all_properties().values() if table is not None else ():
+                properties.validate()
+    except CallerError as error:
+        raise PeerError(f"a ring that was told of has an impossible bucket: {error}") from error
+
+
+def of_another_cluster(value: RingValue, cluster_id: str, peers: Mapping[str, str]) -> RingValue:
+    """Turn the ring `value` into that of a separate cluster with the id `cluster_id`, for `quorate detach`.
+
+    The new secrets are derived from the old ones, and `peers` gives new peer addresses by member name. The result is
+    deterministic, so every node of the new cluster computes the same ring. Raises `CallerError` or `PeerError`.
+    """
+    metadata = of_value(value)
+    unknown = sorted(set(peers) - {member.name for member in metadata.ring.members})
+    if unknown:
+        names = ", ".join(member.name for member in metadata.ring.members)
+        raise CallerError(f"the cluster has no member '{unknown[0]}'; it has {names}")
+
+    def moved(side: SideT) -> SideT:
+        members = [replace(one, peer_address=peers.get(one.name, one.peer_address)) for one in side.members]
+        return replace(side, members=members)
+
+    ring, transition = moved(metadata.ring), metadata.ring.transition
+    if transition is not None:
+        transition = replace(transition, before=moved(transition.before), after=moved(transition.after))
+    ring = replace(ring, cluster_id=cluster_id, transition=transition)
+    secrets = [one.derived(cluster_id) for one in metadata.secrets]
+    return to_value(replace(metadata, ring=ring, past=[], secrets=secrets), value.forced)
+
+
+_decode = msgspec.msgpack.Decoder(ClusterMetadata).decode

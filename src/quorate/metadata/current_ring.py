@@ -1,0 +1,375 @@
+"""Decides which ring this node uses, and makes each ring durable before the node acts on it.
+
+The *ledger* is the stored ring and this node's Paxos votes. `make_durable` syncs each change of the ledger before a
+reply leaves or a new ring takes effect. So no crash returns a node to an older ring. `metadata.plans.advance` relies on
+this.
+
+Requests between nodes carry their sender's ring version. A request with an older version is rejected, and the sender is
+sent the newer ring. A request with a newer version is *parked* (queued) while this node fetches that ring. A
+coordinator whose request was rejected waits for the newer ring (`when_newer`), and restarts its operation.
+
+A backup may date from when the cluster had only one host, so its ring omits the members that joined later. Those
+members try to connect once a second. So if a single-host store may have been restored, the node waits `HESITATION_MS`
+for them before it serves.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.errors import PeerError, StorageError
+from quorate.base.limits import MIB, RECONNECT_DELAY_MAX_MS
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Space, Witness
+from quorate.compat.rings import migrated_ledger, must_bootstrap_again
+from quorate.dynamo.ring.local_ring import LocalRing, Versioned
+from quorate.metadata.contents import leaves_out, of_value, without_newer_secrets
+from quorate.metadata.paxos.chain import RingChain, Verdict
+from quorate.metadata.paxos.ledger import Held, LedgerState, Memory, forgotten
+from quorate.metadata.paxos.protocol import Announcement, RingAsk, RingValue
+from quorate.metadata.plans.succession import hosts_of
+from quorate.metadata.view import NodeView
+from quorate.net.messages import PeerMessage
+from quorate.net.waits import Wait
+from quorate.storage.documents import load, sealed
+
+log = logging.getLogger(__name__)
+
+LEDGER_KEY: Final = b"ring"
+BOOTSTRAPPED_KEY: Final = b"filled"
+"""The storage key that records the last ring change for which this node finished copying data
+(`node.upkeep.repair.bootstrap`)."""
+PARKED_MESSAGES_MAX: Final = 8_192
+PARKED_BYTES_MAX: Final = 32 * MIB
+PARKED_MAX_MS: Final = 10_000.0
+HESITATION_MS: Final = 2.0 * RECONNECT_DELAY_MAX_MS
+ASK_INTERVAL_MS: Final = 100.0
+"""The minimum time between two requests to the same member for its ring."""
+
+NOT_TOLD: Final = (
+    "this node's store is new, or was set back to an earlier state: it waits for the other nodes; ask one of them"
+)
+WIPED: Final = (
+    "this node's store is empty, and no member with data has answered yet. Start another member, or restart this node"
+    " with that member's cluster file (--cluster). If there is no other, the data is lost: start a new cluster with an"
+    " empty --data"
+)
+
+T = TypeVar("T")
+
+
+class _Parked(msgspec.Struct, gc=False):
+    member: int
+    message: Any
+    age_ms: float
+    since_ms: float
+
+
+class CurrentRing(LocalRing):
+    """Stores this node's ring and Paxos votes, and keeps `view`, the lookup tables for that ring, up to date."""
+
+    view: NodeView
+
+    def __init__(
+        self,
+        ports: Ports,
+        founding: RingValue,
+        newborn: bool,
+        new_cluster: bool,
+        meets_others: Callable[[], bool],
+        on_failure: Callable[[StorageError], None],
+    ) -> None:
+        """Open the ledger. Raises `StorageError` or `StartupError`.
+
+        `founding` is the ring from the cluster file; a newer one in the store takes precedence. `newborn` means that
+        this member's identity was just created, so it cannot have voted. `new_cluster` means that no member has served
+        yet, so an empty store has lost nothing. `meets_others()` returns whether any other member is connected.
+        """
+        self._ports = ports
+        self._meets_others = meets_others
+        self._on_failure = on_failure
+        self.on_adopted: Callable[[], None] = lambda: None
+        """Called after the node has switched to a newer ring."""
+        self.on_connection: Callable[[int], None] = lambda member: None
+        """Called with each member that connects, before its first message."""
+        self.on_message: Callable[[int, PeerMessage, float], None] = lambda member, message, age_ms: None
+        """Handles a parked request once the newer ring has arrived."""
+        self.on_fork: Callable[[RingValue], None] = lambda ring: None
+        """Called with a decided ring that conflicts with the history of this node's ring (`node.admin.forks`)."""
+        self.on_forgotten: list[Callable[[], None]] = []
+        """Called when this node finds that it has lost the record of its Paxos votes."""
+        saved, is_suspected = self._opened(founding, newborn, new_cluster)
+        self.chain = RingChain(ports.number, saved)
+        self._founding = founding
+        self._present = saved.ring
+        """The ring that `view` currently shows."""
+        super().__init__(NodeView(ports.number, of_value(saved.ring)))
+        self.left_none_ms = ports.clock.wall_ms() if saved.ring.version > 1 or saved.wiped else 0
+        """When (Unix ms) a bucket last changed from `conflicts=none` to another mode, or 0 if none has. The time is not
+        stored, so a restart counts as such a change."""
+        self.view.awaits_members = is_suspected and hosts_of(self.view.ring.members) == 1
+        if self.chain.memory is not Memory.LOST and not self.doubted:
+            self.view.start_serving()
+        self.founded = False
+        """True if this node started empty and no other voter had any earlier state, so the cluster seems to be new."""
+        self._parked: list[_Parked] = []
+        self._parked_bytes = 0
+        self._waiting: list[tuple[int, Callable[[], None]]] = []
+        self._asked: dict[int, tuple[float, int]] = {}
+        """For each member, when this node last asked for its ring, and for which version."""
+        self._told: dict[int, int] = {}
+        """For each member, the ring version last sent to it over the current connection."""
+        self.failed = False
+        """True after a write to the ledger failed. The node then neither votes nor adopts rings until it restarts."""
+
+    def start(self) -> None:
+        """Adopt the cluster file's ring if it is newer than the stored one, as after a restore of the store."""
+        if self.view.awaits_members:
+            self._ports.scheduler.call_later(HESITATION_MS, self._hesitate_no_more)
+        if self._founding.position > self.chain.ring.position:
+            self.learn(self._founding)
+
+    def _hesitate_no_more(self) -> None:
+        if self.view.awaits_members:
+            log.info("no other host has connected; serving as a cluster of one host")
+        self.view.awaits_members = False
+        if not self.doubted or self._meets_others():
+            self._go_by_newest()
+
+    @property
+    def position(self) -> tuple[int, int]:
+        return self.chain.confirmed.position
+
+    @property
+    def why_not_serving(self) -> str:
+        return self.view.wrong_clock or (WIPED if self.chain.wiped else NOT_TOLD)
+
+    @property
+    def doubted(self) -> bool:
+        """True while it is unknown whether this store was restored from a backup
+        (`node.admin.peers.known_incarnations`)."""
+        return self.chain.doubted
+
+    def trust(self) -> None:
+        """Record that the peers have confirmed that this store was not restored, so the node may vote again."""
+        self.make_durable(self.chain.doubt(False), lambda _: None)
+
+    def forget(self) -> None:
+        """Record that this store was restored from a backup, and so may lack Paxos votes that the node has cast.
+
+        The node stops serving until `node.common.ring.voter_recovery` has found the current ring.
+        """
+        self.view.stop_serving()
+        self.make_durable(self.chain.forget(), lambda _: self._forgotten())
+
+    def _forgotten(self) -> None:
+        for callback in self.on_forgotten:
+            callback()
+
+    # --- durability ---
+
+    def make_durable(self, held: Held[T], then: Callable[[T], None], failed: Callable[[], None] = lambda: None) -> None:
+        """Sync the ledger, switch to the newest durable ring, and then call `then` with the Paxos reply in `held`.
+
+        The sync is skipped if the state behind the reply is durable already. Calls `failed` instead of `then` if this
+        or an earlier write to the ledger has failed.
+        """
+        if self.failed:
+            failed()
+            return
+        state = held.take()
+        if state is None:
+            then(held.saved())
+            return
+
+        def synced(error: StorageError | None) -> None:
+            if error is not None or self.failed:
+                self.failed = True
+                self._on_failure(error or StorageError("the ledger of rings could not be written"))
+                failed()
+                return
+            reply = held.saved()
+            self._go_by_newest()
+            then(reply)
+
+        try:
+            self._write(state)
+            self._ports.engine.sync(synced)
+        except StorageError as error:
+            synced(error)
+
+    def _opened(self, founding: RingValue, newborn: bool, new_cluster: bool) -> tuple[LedgerState, bool]:
+        """Load or create the ledger. Also returns whether the store may have been restored from a backup."""
+        saved, witness = self._load(), self._ports.engine.report.witness
+        is_suspected = saved is not None and witness != Witness.AGREES
+        if saved is None:
+            memory = Memory.WHOLE if newborn else Memory.LOST
+            saved = LedgerState(founding, memory, wiped=not newborn and not new_cluster)
+            self._write(saved)
+        elif is_suspected:
+            saved = _suspected(saved, witness)
+            self._write(saved)
+        return saved, is_suspected
+
+    def _load(self) -> LedgerState | None:
+        """Return the stored ledger, after migrating it if an older release wrote it."""
+        raw = load(self._ports.engine, LEDGER_KEY)
+        if raw is None:
+            return None
+        stored = msgspec.msgpack.decode(raw, type=LedgerState)
+        state = migrated_ledger(stored)
+        if state != stored:
+            if must_bootstrap_again(stored.ring):
+                self._ports.engine.write([(Space.META, BOOTSTRAPPED_KEY, None)])
+            self._write(state)
+        return state
+
+    def _write(self, state: LedgerState) -> None:
+        self._ports.engine.write([(Space.META, LEDGER_KEY, sealed(msgspec.msgpack.encode(state)))])
+
+    def _go_by_newest(self) -> None:
+        ring = self.chain.confirmed
+        view = self.view
+        view.awaits_members = view.awaits_members and ring.version <= view.version
+        if self.chain.memory is not Memory.LOST:
+            view.start_serving()
+        if self.chain.memory in (Memory.LOST, Memory.ABSTAINING, Memory.FOUNDING):
+            self.founded = self.chain.memory is Memory.FOUNDING
+        if ring.version <= view.version:
+            return
+        before, self._present = self._present, ring
+        metadata = of_value(ring)
+        view.take_over(metadata)
+        if view.left_none_version == view.version:
+            self.left_none_ms = self._ports.clock.wall_ms()
+        log.info("now using ring version %d", ring.version)
+        self.on_adopted()
+        waiting, self._waiting = self._waiting, []
+        for version, go_on in waiting:
+            if version < view.version:
+                go_on()
+            else:
+                self._waiting.append((version, go_on))
+        self._unpark()
+        if view.is_member and leaves_out(metadata.past, ring, before):
+            self.on_fork(before)
+
+    # --- learning and telling ---
+
+    def learn(self, ring: RingValue) -> None:
+        """Adopt `ring`, which a peer reports as decided, if it is newer. Raises `PeerError` if it is invalid."""
+        if ring.position <= self.chain.ring.position:
+            held = self.chain.learn(ring)
+            if held.take() is None and held.saved() is Verdict.FORKED:
+                self.on_fork(ring)
+            return
+        of_value(ring)
+        self.make_durable(self.chain.learn(ring), lambda verdict: None)
+
+    def on_ring_ask(self, member: int, message: RingAsk) -> None:
+        ring, position = self.chain.confirmed, (message.forced, message.version)
+        forked = ring.position == position and message.digest not in (0, ring.id.digest)
+        if ring.position > position or (forked and self.view.is_member and member in self.view.names):
+            self._told[member] = ring.version
+            self._ports.transport.send(member, Announcement(self.for_member(member, ring)))
+
+    def ask(self, member: int, wanted: int = 0) -> None:
+        """Ask `member` for its ring, expecting version `wanted` (0: any newer one), unless it was asked just now."""
+        now_ms = self._ports.clock.monotonic_ms()
+        asked_ms, asked_for = self._asked.get(member, (-ASK_INTERVAL_MS, 0))
+        if now_ms - asked_ms < ASK_INTERVAL_MS and wanted <= asked_for:
+            return
+        self._asked[member] = (now_ms, wanted)
+        ring = self.chain.ring.id
+        self._ports.transport.send(member, RingAsk(*ring.position, ring.digest))
+
+    def tell(self, member: int) -> None:
+        """Send this node's ring to `member`, unless it has been sent on this connection."""
+        ring = self.chain.confirmed
+        if self._told.get(member) == ring.version:
+            return
+        if self._ports.transport.send(member, Announcement(self.for_member(member, ring))):
+            self._told[member] = ring.version
+
+    def for_member(self, member: int, ring: RingValue) -> RingValue:
+        """Return the copy of `ring` to send to `member`. A former member's copy omits any newly added cluster secret.
+
+        That copy has a different digest, so a former member's digest is never taken as a sign of conflicting rings.
+        """
+        return ring if member in self.view.names else without_newer_secrets(ring)
+
+    def on_connected(self, member: int) -> None:
+        """Ask a member that has just connected for its ring, without waiting for a round of gossip."""
+        self._told.pop(member, None)
+        self._asked.pop(member, None)
+        self.on_connection(member)
+        self.ask(member)
+
+    # --- fencing ---
+
+    def admits(self, member: int, message: Versioned, age_ms: float) -> bool | None:
+        """Handle a request with another ring version: reject an older one (False), or park a newer one (None)."""
+        if message.ring_version < self.view.version:
+            self._ports.count("requests_of_an_older_ring")
+            self.tell(member)
+            return False
+        self.ask(member, message.ring_version)
+        now_ms = self._ports.clock.monotonic_ms()
+        if self._parked and now_ms - self._parked[0].since_ms > PARKED_MAX_MS:
+            self._parked = [parked for parked in self._parked if now_ms - parked.since_ms <= PARKED_MAX_MS]
+            self._parked_bytes = sum(len(getattr(parked.message, "body", b"")) for parked in self._parked)
+        size_bytes = len(getattr(message, "body", b""))
+        if len(self._parked) >= PARKED_MESSAGES_MAX or self._parked_bytes + size_bytes > PARKED_BYTES_MAX:
+            self._ports.count("requests_not_parked")
+            return None
+        self._ports.count("requests_parked")
+        self._parked_bytes += size_bytes
+        self._parked.append(_Parked(member, message, age_ms, now_ms))
+        return None
+
+    def when_newer(self, version: int, go_on: Callable[[], None]) -> None:
+        if self.view.version > version:
+            go_on()
+        elif len(self._waiting) < PARKED_MESSAGES_MAX:
+            self._waiting.append((version, go_on))
+
+    def newer(self, version: int, timeout_ms: float) -> Wait[bool]:
+        """Wait until this node has a ring newer than `version`. False if it has none after `timeout_ms`."""
+
+        def start(resume: Callable[[bool], None]) -> None:
+            waiting = [resume]
+
+            def end(is_newer: bool) -> None:
+                if waiting:
+                    waiting.pop()(is_newer)
+
+            self.when_newer(version, lambda: end(True))
+            self._ports.scheduler.call_later(max(0.0, timeout_ms), lambda: end(False))
+
+        return Wait(start)
+
+    def _unpark(self) -> None:
+        parked, self._parked = self._parked, []
+        self._parked_bytes = 0
+        now_ms = self._ports.clock.monotonic_ms()
+        for one in parked:
+            if now_ms - one.since_ms <= PARKED_MAX_MS:
+                try:
+                    self.on_message(one.member, one.message, one.age_ms + now_ms - one.since_ms)
+                except PeerError as error:
+                    log.warning("a request that had waited for a newer ring is bad: %s", error)
+
+
+def _suspected(saved: LedgerState, witness: Witness) -> LedgerState:
+    """Return the ledger `saved` with its votes marked as lost or as unverified.
+
+    They are lost if `witness` shows that the store was restored from a backup, and unverified if it cannot tell.
+    """
+    if witness == Witness.DISAGREES:
+        return forgotten(saved)
+    return replace(saved, doubted=saved.memory != Memory.LOST)

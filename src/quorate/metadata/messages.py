@@ -1,0 +1,100 @@
+"""The messages for joining a cluster, probing members, and following a ring change (a *plan*, see `plans`)."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta
+
+from quorate.base.limits import (
+    MEMBERS_MAX,
+)
+from quorate.base.ranges import (
+    Count,
+    Numbers,
+    Reason,
+    Text,
+    WaitMs,
+)
+from quorate.metadata.paxos.protocol import RingValue
+from quorate.net.messages import PeerMessage
+
+
+class StandingReply(PeerMessage, frozen=True, tag=43):
+    """The sender's progress in the current plan.
+
+    `confirmed` is the newest ring that the sender has stored. `bootstrapped` is the first ring of the last plan for
+    which it has finished copying data, or (0, 0). Both are given as (number of forced changes, ring version). `id` is 0
+    if the report answers no `StandingAsk`.
+    """
+
+    id: Count
+    confirmed: tuple[Count, Count]
+    bootstrapped: tuple[Count, Count]
+
+
+class StandingAsk(PeerMessage, frozen=True, tag=42):
+    """Asks a member for its progress in the current plan."""
+
+    id: Count
+
+    replies = (StandingReply,)
+
+
+class ReachableReply(PeerMessage, frozen=True, tag=51):
+    id: Count
+    answering: Numbers
+
+
+class ReachableAsk(PeerMessage, frozen=True, tag=50):
+    """Asks the receiver to probe `members`, and to report those that answer."""
+
+    id: Count
+    remaining_ms: WaitMs
+    members: Numbers
+
+    replies = (ReachableReply,)
+
+
+class Candidacy(PeerMessage, frozen=True, tag=44):
+    """Describes a node that wants to join.
+
+    A member answers with a `CandidacyReply`. Another candidate answers with its own `Candidacy`.
+    """
+
+    id: Reason
+    name: Reason
+    host: Reason
+    zone: Reason
+    weight: Count
+    peer_address: Reason
+    client_address: Reason
+    http_address: Reason
+    software: Reason
+    engine: Reason
+    peers: Annotated[list[Reason], Meta(max_length=MEMBERS_MAX)] = []
+    """When several nodes create a new cluster together, all their peer addresses, sorted. Sent only to those nodes."""
+    key: Text = ""
+    """Proves to a member that the sender owns `id` (`adapters.transport.candidate_proof`).
+
+    The joining node puts its private key here. Its transport sends a proof in place of the key, and the receiving
+    transport replaces that proof with the verified public key.
+    """
+    region: Reason = ""
+
+
+class CandidacyReply(PeerMessage, frozen=True, tag=45):
+    """A member's answer to a *candidate*, a node that wants to join.
+
+    `ring` is the member's newest ring. The candidate has joined once the ring contains its id. The ring includes the
+    cluster's secrets only if the candidate has joined and has proved its id. `refused` says why the candidate can never
+    join; if it is empty, the candidate waits for an operator. `grace_s` is how long the cluster keeps tombstones.
+    """
+
+    ring: RingValue
+    refused: Reason
+    grace_s: Count
+    returns_as: Text = ""
+    """The id that the candidate takes over, if it replaces a member whose disk was lost."""
+    waits_for: Reason = ""
+    """Why the candidate cannot yet take over the id of the member with its name. Empty if nothing prevents that."""

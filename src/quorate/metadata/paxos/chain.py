@@ -1,0 +1,217 @@
+"""One node's side of the ring's Paxos: its newest ring, its acceptor and its current proposal. It performs no I/O.
+
+Rings are ordered by *position*: how often an operator has forced a ring without a vote, and then the version. The node
+adopts any decided ring with a higher position. Skipped versions do not matter, because each ring is complete. A ring
+counts as *confirmed* once it is durable. Methods that change state return a `Held`, a result that the caller may use
+only after it has synced the Paxos state, the *ledger*.
+
+Two different rings with the same position are a *fork*. The node keeps its own, and reports the other
+(`node.admin.forks`). Choosing one by digest would silently undo a decision on which acknowledged writes may depend.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError, PeerError, Unavailable
+from quorate.metadata.paxos import voting_rights
+from quorate.metadata.paxos.acceptor import Acceptor
+from quorate.metadata.paxos.ledger import Held, Ledger, LedgerState, Memory, forgotten
+from quorate.metadata.paxos.proposer import Proposer
+from quorate.metadata.paxos.protocol import (
+    NO_BALLOT,
+    ROUND_MAX,
+    Accept,
+    Announcement,
+    Ballot,
+    Prepare,
+    RecoveryAnswer,
+    RecoveryQuestion,
+    Reply,
+    RingId,
+    RingValue,
+    succession_fault,
+    value_fault,
+)
+from quorate.metadata.paxos.recovery import RecoveryRound
+
+
+class Verdict(IntEnum):
+    """How a ring passed to `RingChain.learn` relates to the node's own."""
+
+    ADOPTED = 0
+    KNOWN = 1
+    OLDER = 2
+    FORKED = 3
+    """A different ring with the same position. The node keeps its own."""
+
+
+class RingChain:
+    """One member's newest ring, its votes on the next one, and its attempts to propose that one."""
+
+    def __init__(self, number: int, saved: LedgerState) -> None:
+        """`saved` is the ledger as it is on disk. The caller must store a new ledger before passing it here."""
+        self.number = number
+        self._ledger = Ledger(saved)
+        self._acceptor = Acceptor(number, self._ledger)
+        self._attempt: Proposer | None = None
+        """This node's latest attempt to propose a ring. `begin` ends it before starting the next."""
+
+    @property
+    def ring(self) -> RingValue:
+        """The newest decided ring that this node knows."""
+        return self._ledger.now.ring
+
+    @property
+    def confirmed(self) -> RingValue:
+        """The newest decided ring that this node would still know after a crash."""
+        return self._ledger.durable.ring
+
+    @property
+    def memory(self) -> Memory:
+        return Memory(self._ledger.now.memory)
+
+    @property
+    def doubted(self) -> bool:
+        """True while it is unknown whether the store was restored from a backup. The node then does not vote."""
+        return self._ledger.now.doubted
+
+    def doubt(self, doubted: bool) -> Held[None]:
+        """Record whether the store is suspected of having been restored from a backup."""
+        self._ledger.change(replace(self._ledger.now, doubted=doubted))
+        return self._ledger.hold(None)
+
+    def forget(self) -> Held[None]:
+        """Record that the store was restored from a backup, so the votes cast since that backup are unknown."""
+        self._ledger.change(forgotten(self._ledger.now))
+        return self._ledger.hold(None)
+
+    @property
+    def wiped(self) -> bool:
+        """True if the store started empty in an existing cluster, and no member with data has answered yet."""
+        return self._ledger.now.wiped
+
+    def be_reminded(self) -> Held[None]:
+        """Record that a member with data has answered, so this store no longer counts as `wiped`."""
+        self._ledger.change(replace(self._ledger.now, wiped=False))
+        return self._ledger.hold(None)
+
+    @property
+    def is_recovering(self) -> bool:
+        """True if this node has lost the record of its votes, and may not vote on the next ring yet (`recovery`)."""
+        return self.memory in (Memory.LOST, Memory.ABSTAINING)
+
+    @property
+    def unfinished(self) -> RingValue | None:
+        """The ring that this node has voted for but not seen decided, or None."""
+        accepted = self._ledger.now.accepted
+        return None if accepted is None else accepted.value
+
+    def learn(self, ring: RingValue) -> Held[Verdict]:
+        """Adopt the decided `ring` if it is newer. Raises `PeerError` if it is invalid, or belongs to another cluster.
+
+        Even for a known ring, the caller must sync before using the result, because that ring may not be durable yet.
+        """
+        verdict = self._adopt(ring)
+        rests_on_disk = verdict in (Verdict.ADOPTED, Verdict.KNOWN)
+        return self._ledger.hold(verdict) if rests_on_disk else self._ledger.free(verdict)
+
+    def news_for(self, known: RingId) -> RingValue | None:
+        ring = self.confirmed
+        return ring if ring.position > known.position else None
+
+    def on_prepare(self, sender: int, message: Prepare) -> Held[Reply]:
+        """Adopt the ring that the message brings, if any, and let the acceptor answer. Raises `PeerError`."""
+        self._catch_up(sender, message)
+        return self._acceptor.on_prepare(sender, message)
+
+    def on_accept(self, sender: int, message: Accept) -> Held[Reply]:
+        """Adopt the ring that the message brings, if any, and let the acceptor vote. Raises `PeerError`."""
+        self._catch_up(sender, message)
+        return self._acceptor.on_accept(sender, message)
+
+    def begin(self, value: RingValue, above: Ballot = NO_BALLOT) -> Held[Proposer]:
+        """Start an attempt to have `value` decided as the next ring, with a ballot higher than `above`.
+
+        Raises `CallerError` if `value` does not follow the current ring. Raises `Unavailable` if this node may not
+        vote: a node that has forgotten its votes could reuse one of its earlier ballots.
+        """
+        state = self._ledger.now
+        fault = succession_fault(state.ring, value)
+        if fault:
+            raise CallerError(f"this ring cannot be proposed: {fault}; plan the change anew on the present ring")
+        if not self._acceptor.may_vote:
+            raise Unavailable(f"member {self.number} has no vote at present; give the command to another member")
+        ballot = Ballot(max(state.promised.round, above.round) + 1, self.number)
+        if ballot.round > ROUND_MAX:
+            raise Unavailable(f"a peer made member {self.number} promise too much; give the command to another member")
+        self._ledger.change(replace(state, promised=ballot))
+        if self._attempt is not None:
+            self._attempt.on_timeout()
+        self._attempt = Proposer(state.ring, ballot, value, state.accepted)
+        return self._ledger.hold(self._attempt)
+
+    def force(self, value: RingValue) -> Held[Announcement]:
+        """Adopt `value` without a vote, because an operator has declared the majority lost.
+
+        The operator must ensure that no other node decides or forces a ring. Raises `CallerError` unless `value`
+        outranks the current ring.
+        """
+        ring = self.ring
+        fault = value_fault(value)
+        if value.cluster_id != ring.cluster_id:
+            fault = f"it is of the cluster {value.cluster_id}, and this one is {ring.cluster_id}"
+        if value.forced != ring.forced + 1 or value.version <= ring.version:
+            fault = f"it is at {value.position} (forced, version), and must be one and more above {ring.position}"
+        if fault:
+            raise CallerError(f"this ring cannot be forced: {fault}")
+        self._ledger.change(voting_rights.forced(self._ledger.now, value))
+        return self._ledger.hold(Announcement(value))
+
+    def on_recovery_question(self, question: RecoveryQuestion) -> RecoveryAnswer:
+        """Report this node's ring and voting state to a voter that has lost the record of its own votes
+        (`recovery`)."""
+        state = self._ledger.now
+        if question.base != state.ring.id:
+            return RecoveryAnswer(question.base, question.nonce, False, self.news_for(question.base))
+        if state.wiped:
+            return RecoveryAnswer(question.base, question.nonce, False)
+        counting = self._attempt is not None and self._attempt.counting
+        lost = self.memory in (Memory.LOST, Memory.FOUNDING)
+        blank = self._acceptor.may_vote and not lost and state.accepted is None
+        quiet = state.accepted is None and not counting
+        return RecoveryAnswer(question.base, question.nonce, blank, None, quiet, lost, state.promised)
+
+    def recover(self, recovery: RecoveryRound) -> Held[None]:
+        """Store what the other voters' answers in `recovery` prove about this node's right to vote.
+
+        Does nothing if the node has since learned a newer ring, or may vote again already.
+        """
+        assert recovery.brings_something and recovery.number == self.number
+        if self.is_recovering and recovery.base.id == self.ring.id:
+            self._ledger.change(voting_rights.recovered(self._ledger.now, recovery))
+        return self._ledger.hold(None)
+
+    def _adopt(self, ring: RingValue) -> Verdict:
+        known = self.ring
+        fault = value_fault(ring)
+        if ring.cluster_id != known.cluster_id:
+            fault = f"it is of the cluster {ring.cluster_id}, and this one is {known.cluster_id}"
+        if fault:
+            raise PeerError(f"the ring that was told of is refused: {fault}")
+        if ring.position == known.position:
+            return Verdict.KNOWN if ring == known else Verdict.FORKED
+        if ring.position < known.position:
+            return Verdict.OLDER
+        self._ledger.change(replace(voting_rights.adopted(self._ledger.now, ring), doubted=self.doubted))
+        return Verdict.ADOPTED
+
+    def _catch_up(self, sender: int, message: Prepare | Accept) -> None:
+        ring = message.catch_up
+        if ring is None:
+            return
+        if ring.id != message.base:
+            raise PeerError(f"member {sender} sent another ring than the one that it proposes upon")
+        self._adopt(ring)

@@ -1,0 +1,190 @@
+"""The Paxos proposer: one attempt, under one ballot, to decide the successor of the ring `base`.
+
+The proposer sends `Prepare` until a majority of the voters has promised. It then sends `Accept` with the value that
+those voters accepted under the highest ballot, or with its own if there is none. If another proposer's value is
+decided, the caller must compute its change again on top of that ring.
+
+An attempt that fails may still be completed by a later one that finds its votes. Its outcome is unknown until some ring
+of that version is decided.
+
+Refusals end an attempt only when a majority has become impossible. Otherwise one voter's promise to a crashed proposer
+would waste a whole attempt. Lost messages are not resent; the caller starts a new attempt instead.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Final
+
+import msgspec
+
+from quorate.base.ports import Rng
+from quorate.metadata.paxos.protocol import (
+    NO_BALLOT,
+    ROUND_MAX,
+    Accept,
+    Accepted,
+    Assent,
+    Ballot,
+    Prepare,
+    Promise,
+    Reason,
+    Refusal,
+    Reply,
+    RingValue,
+    majority,
+    succession_fault,
+    value_fault,
+)
+
+CATCH_UPS_MAX: Final = 3
+"""How often one attempt may send the ring `base` to a voter that reports having only an older ring."""
+ATTEMPTS_MAX: Final = 24
+"""The most attempts for one change, which take about a minute in all."""
+ATTEMPT_TIMEOUT_MS: Final = 1_000.0
+BACKOFF_MIN_MS: Final = 20.0
+BACKOFF_MAX_MS: Final = 2_000.0
+
+Outgoing = tuple[int, Prepare | Accept]
+"""A message with its recipient. One for the proposer's own node goes directly to its acceptor."""
+
+
+class End(IntEnum):
+    DECIDED = 0
+    """`Outcome.ring` was decided. It may be another proposer's value."""
+    OUTBID = 1
+    """Too many voters have promised a higher ballot, or abstain. Retry later, above `Outcome.highest`."""
+    OUTDATED = 2
+    """A voter has sent `Outcome.ring`, which is newer than `base`. The caller must adopt it, and recompute its
+    change."""
+    LATE = 3
+    """Too few voters answered in time."""
+
+
+class Outcome(msgspec.Struct, frozen=True):
+    end: End
+    highest: Ballot
+    """The highest ballot that the attempt has seen, including its own."""
+    ring: RingValue | None = None
+    abstaining: tuple[int, ...] = ()
+    """The voters that refused because they have lost the record of their votes."""
+
+
+class Proposer:
+    """One attempt to decide a ring. `outcome` is None while it is under way."""
+
+    def __init__(self, base: RingValue, ballot: Ballot, value: RingValue, own: Accepted | None) -> None:
+        """`own` is the vote of the proposer's own acceptor, which has already promised `ballot` durably."""
+        assert ballot.member in base.voters and not succession_fault(base, value)
+        self.base = base
+        self.ballot = ballot
+        self.value = value
+        """The proposed ring. It is replaced if a promise reports an earlier vote."""
+        self.outcome: Outcome | None = None
+        self._promises: dict[int, Accepted | None] = {ballot.member: own}
+        self._assents: list[int] | None = None
+        """The voters that have accepted `value`. None during phase 1."""
+        self._refusals: list[int] = []
+        self._abstaining: list[int] = []
+        self._catch_ups: dict[int, int] = {}
+        self._highest = ballot
+
+    def start(self) -> list[Outgoing]:
+        messages: list[Outgoing] = [
+            (voter, self._question(None)) for voter in self.base.voters if voter != self.ballot.member
+        ]
+        return messages + self._promised()
+
+    def on_reply(self, sender: int, reply: Reply) -> list[Outgoing]:
+        """Handle a reply, unless late or repeated, and return the messages to send. Check `outcome` afterwards."""
+        if self.outcome is not None or sender not in self.base.voters or reply.ballot != self.ballot:
+            return []
+        if reply.base != self.base.id:
+            return []
+        if isinstance(reply, Refusal):
+            return self._on_refusal(sender, reply)
+        if isinstance(reply, Promise):
+            if self._assents is None and sender not in self._promises and self._plausible(reply.accepted):
+                self._promises[sender] = reply.accepted
+                return self._promised()
+        elif self._assents is not None and sender not in self._assents:
+            assert isinstance(reply, Assent)
+            self._assents.append(sender)
+            if len(self._assents) >= majority(self.base.voters):
+                self.outcome = Outcome(End.DECIDED, self._highest, self.value)
+        return []
+
+    @property
+    def proposing(self) -> bool:
+        """True once a value has been sent to the voters. Until then, the attempt cannot lead to a decision."""
+        return self._assents is not None
+
+    @property
+    def counting(self) -> bool:
+        """True while this attempt has sent `Accept` and is still waiting for votes."""
+        return self._assents is not None and self.outcome is None
+
+    def on_timeout(self) -> None:
+        if self.outcome is None:
+            self.outcome = Outcome(End.LATE, self._highest, abstaining=tuple(self._abstaining))
+
+    def _promised(self) -> list[Outgoing]:
+        if len(self._promises) < majority(self.base.voters):
+            return []
+        self.value = chosen(self._promises, self.value)
+        self._assents = []
+        return [(voter, self._question(None)) for voter in self.base.voters]
+
+    def _question(self, catch_up: RingValue | None) -> Prepare | Accept:
+        if self._assents is None:
+            return Prepare(self.base.id, self.ballot, catch_up)
+        return Accept(self.base.id, self.ballot, self.value, catch_up)
+
+    def _plausible(self, accepted: Accepted | None) -> bool:
+        """False if the earlier vote that a promise reports is impossible: its ballot is too high, or its ring
+        invalid."""
+        return accepted is None or (accepted.ballot < self.ballot and not succession_fault(self.base, accepted.value))
+
+    def _on_refusal(self, sender: int, refusal: Refusal) -> list[Outgoing]:
+        if refusal.reason == Reason.BEHIND:
+            sent = self._catch_ups.get(sender, 0)
+            if sent >= CATCH_UPS_MAX:
+                return []
+            self._catch_ups[sender] = sent + 1
+            return [(sender, self._question(self.base))]
+        ring = refusal.ring
+        if refusal.reason == Reason.OUTDATED and ring is not None:
+            same_cluster = ring.cluster_id == self.base.cluster_id
+            if same_cluster and ring.position > self.base.position and not value_fault(ring):
+                self.outcome = Outcome(End.OUTDATED, self._highest, ring)
+                return []
+        if refusal.promised.round < ROUND_MAX:
+            self._highest = max(self._highest, refusal.promised)
+        if sender not in self._refusals:
+            self._refusals.append(sender)
+            if refusal.reason == Reason.ABSTAINS:
+                self._abstaining.append(sender)
+        if len(self.base.voters) - len(self._refusals) < majority(self.base.voters):
+            self.outcome = Outcome(End.OUTBID, self._highest, abstaining=tuple(self._abstaining))
+        return []
+
+
+def chosen(promises: dict[int, Accepted | None], own: RingValue) -> RingValue:
+    """Return the value to propose: the one accepted under the highest ballot in `promises`, or else `own`."""
+    highest = NO_BALLOT
+    value = own
+    for accepted in promises.values():
+        if accepted is not None and accepted.ballot > highest:
+            highest, value = accepted.ballot, accepted.value
+    return value
+
+
+def retry_delay_ms(attempts: int, rng: Rng) -> float | None:
+    """Return the delay after this many failed `attempts`, or None to give up.
+
+    The delay is random within a range that doubles, so that one of two competing proposers soon has time to finish.
+    """
+    if attempts >= ATTEMPTS_MAX:
+        return None
+    span_ms = min(BACKOFF_MAX_MS, BACKOFF_MIN_MS * 2.0**attempts)
+    return BACKOFF_MIN_MS + span_ms * rng.random()

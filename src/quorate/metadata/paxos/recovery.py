@@ -1,0 +1,117 @@
+"""The rules by which a voter that has lost its disk may vote again in the ring's Paxos.
+
+Such a voter may have voted on any ring. If it voted again, it could be the only member that two majorities share, and a
+version could be decided twice. Adopting one peer's ring is not enough, because that peer may lag. So the voter
+repeatedly asks all other voters of its current ring B. Of the n voters, one that answers is:
+
+- *blank* if it is at B, remembers its votes, and has accepted no successor of B;
+- *quiet* if it is at B, has accepted no successor, and is not collecting votes as a proposer.
+
+A round of questions has four outcomes:
+
+- A voter has a newer ring, and sends it. A new round starts from that ring.
+- ABSTAINING: ⌈n/2⌉ others are blank. Had B's successor been decided before the loss, at least ⌊n/2⌋ others would have
+  accepted it, including a blank one. So the asker has voted on nothing beyond B's successor. It abstains from that
+  decision, and votes from the next ring on.
+- RECOVERED: in addition, all others are quiet. The asker may then vote on B's successor, above every ballot that they
+  report. A forgotten vote is harmless, because no proposer is counting it. A forgotten promise is covered by the
+  reported ballots. No ballot is reused, because a blank voter must have promised any that reached phase 2. Without this
+  rule, the node would have no vote until the ring next changes.
+- FOUNDING: all others are quiet, and have no record of earlier votes either. This is how a new cluster starts. A
+  FOUNDING voter does not count as blank, or one half of a new cluster would make the other half abstain.
+
+An empty store that starts from a previously used cluster file is *wiped*. The cluster may have grown since the file was
+written. So a wiped store's answers count for nothing, and it recovers only after a member with data has answered.
+
+If too few voters remember their votes, only `quorate force` helps. A round in which all others were quiet is still
+recorded, because it lets the asker vote after the force (`voting_rights`).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.metadata.paxos.ledger import Memory
+from quorate.metadata.paxos.protocol import (
+    NO_BALLOT,
+    ROUND_MAX,
+    RecoveryAnswer,
+    RecoveryQuestion,
+    RingValue,
+    value_fault,
+)
+
+NONCE_BYTES: Final = 8
+
+
+class RecoveryRound:
+    """Collects the other voters' answers about the ring `base`, until they allow an outcome or reveal a newer ring."""
+
+    def __init__(self, number: int, base: RingValue, nonce: int) -> None:
+        """`nonce` is a fresh random integer of `NONCE_BYTES`."""
+        self.number = number
+        self.base = base
+        self.newer: RingValue | None = None
+        """The newest ring in any answer. The caller must adopt it, and start a new round."""
+        self._others = [voter for voter in base.voters if voter != number]
+        self._question = RecoveryQuestion(base.id, nonce)
+        self._blank: list[int] = []
+        self._quiet: list[int] = []
+        self._lost: list[int] = []
+        self.promised = NO_BALLOT
+        """The highest ballot that any voter has promised on `base`."""
+
+    def questions(self) -> list[tuple[int, RecoveryQuestion]]:
+        return [(voter, self._question) for voter in self._others]
+
+    def on_answer(self, sender: int, answer: RecoveryAnswer) -> None:
+        if answer.base != self._question.base or answer.nonce != self._question.nonce:
+            return
+        if sender not in self._others or answer.promised.round >= ROUND_MAX:
+            return
+        ring = answer.ring
+        if ring is not None:
+            floor = self.base if self.newer is None else self.newer
+            same_cluster = ring.cluster_id == floor.cluster_id
+            if same_cluster and ring.position > floor.position and not value_fault(ring):
+                self.newer = ring
+            return
+        self.promised = max(self.promised, answer.promised)
+        for said, those in ((answer.blank, self._blank), (answer.quiet, self._quiet), (answer.lost, self._lost)):
+            if said and sender not in those:
+                those.append(sender)
+
+    @property
+    def done(self) -> bool:
+        """True if it is certain that no successor of `base` was decided before this node lost its votes."""
+        count = len(self.base.voters)
+        return len(self._blank) >= count - count // 2
+
+    @property
+    def memory(self) -> Memory | None:
+        """The outcome that the answers justify (see the module docstring), or None if they do not suffice yet."""
+        if self.done:
+            return Memory.RECOVERED if self.all_stand else Memory.ABSTAINING
+        nothing_to_remember = self.all_stand and len(self._lost) == len(self._others)
+        return Memory.FOUNDING if nothing_to_remember else None
+
+    @property
+    def brings_something(self) -> bool:
+        """True if the round has something to store: an outcome (`memory`), or the fact that all other voters were
+        quiet."""
+        return self.memory is not None or self.all_stand
+
+    @property
+    def reminds(self) -> bool:
+        """True if a voter that is not wiped has answered, so that this node stops counting as wiped."""
+        return bool(self._blank or self._quiet or self._lost)
+
+    @property
+    def heard(self) -> int:
+        """The number of other voters that have answered as blank or quiet."""
+        return len({*self._blank, *self._quiet})
+
+    @property
+    def all_stand(self) -> bool:
+        """True if all other voters have answered as quiet: they are at `base`, and know of no vote on its successor."""
+        return len(self._quiet) == len(self._others)

@@ -1,0 +1,120 @@
+"""Works out which buckets lose data when an operator declares members permanently lost (`force` or `--stopped`)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Final, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.plain_text import operands
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
+from quorate.dynamo.ring.schemes import Quorum
+from quorate.dynamo.ring.transition import Side
+from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.placement.joint import JointPlacements
+from quorate.metadata.placement.regions import members_by_region, region_of, regions_of
+
+Extent = Literal["all", "partitions", "last_writes"]
+_SENTENCES: Final[dict[Extent, str]] = {
+    "all": "all data is lost in {}. Restore it from a backup before clients use it again",
+    "partitions": "some partitions have no copy left in {}. Restore them from a backup",
+    "last_writes": "the last acknowledged writes may be lost in {}",
+}
+
+
+class Loss(msgspec.Struct, frozen=True):
+    """What one bucket loses. A `bucket` of None stands for all buckets that use the default settings."""
+
+    bucket: str | None
+    loses: Extent
+    """"all": every key. "partitions": the keys of some partitions. "last_writes": possibly the most recent writes."""
+
+
+def losses(metadata: ClusterMetadata, side: Side, stopped: Collection[int]) -> list[Loss]:
+    """Return what each bucket loses if the `stopped` members never return. `side` is the ring before their removal."""
+    return [Loss(shown_bucket(name), extent) for name, extent in extents(metadata, side, stopped).items()]
+
+
+def extents(metadata: ClusterMetadata, side: Side, stopped: Collection[int]) -> dict[bytes, Extent]:
+    """Return the extent of the loss, by bucket name or `DEFAULTS`, if the `stopped` members never return."""
+    if not stopped:
+        return {}
+    ring = replace(metadata.ring, members=side.members, owners=side.owners, further=side.further, transition=None)
+    steady = replace(metadata, ring=ring, former=None)
+    views = [JointPlacements(ring, region) for region in regions_of(ring)]
+    properties = steady.buckets.all_properties()
+    known: dict[tuple[Quorum, bool, bool], Extent | None] = {}
+    found = {}
+    for name, quorum in steady.quorums().items():
+        kind = quorum, properties[name].strict, properties[name].every_region is True
+        if kind not in known:
+            known[kind] = _extent(views, quorum, properties[name], frozenset(stopped))
+        if extent := known[kind]:
+            found[name] = extent
+    return found
+
+
+def loss_warnings(found: Sequence[Loss]) -> list[str]:
+    """Return one sentence for each extent of loss, naming all buckets that it affects."""
+    names: dict[Extent, list[str]] = {}
+    for loss in found:
+        names.setdefault(loss.loses, []).append(_named(loss.bucket))
+    return [sentence.format(", ".join(names[extent])) for extent, sentence in _SENTENCES.items() if extent in names]
+
+
+def displacement_warnings(buckets: BucketTable, before: Side, after: Side) -> list[str]:
+    """Return a warning for each bucket that is confined to certain regions, if none of them has members in `after`."""
+    had, has = ({member.region for member in side.members} for side in (before, after))
+    return [
+        f"{listed([name])}: no node remains in"
+        f" regions={properties.regions}, so new writes will be stored in other regions. If that is not allowed, stop"
+        " the clients until you have rebuilt the region"
+        for name, properties in buckets.all_properties().items()
+        if had.intersection(properties.region_names) and has.isdisjoint(properties.region_names)
+    ]
+
+
+def listed(names: Sequence[bytes]) -> str:
+    """Format these bucket names, which may include `DEFAULTS`, for a message."""
+    return ", ".join(_named(shown_bucket(name)) for name in names)
+
+
+def shown_bucket(name: bytes) -> str | None:
+    return None if name == DEFAULTS else name.decode(errors="backslashreplace")
+
+
+def bucket_argument(name: bytes) -> str:
+    """Return the argument that selects this bucket, or the defaults, in `quorate bucket set`."""
+    return "--defaults" if name == DEFAULTS else operands(name)
+
+
+def _named(bucket: str | None) -> str:
+    return "buckets with the defaults" if bucket is None else f"bucket '{bucket}'"
+
+
+def _extent(
+    views: Sequence[JointPlacements], quorum: Quorum, properties: BucketProperties, stopped: frozenset[int]
+) -> Extent | None:
+    """Return how much a bucket loses if the `stopped` members never return, or None if it loses nothing.
+
+    `views` holds the replica placements of each region.
+    """
+    partitions = range(views[0].ring.partitions)
+    emptied = [stopped.issuperset(views[0].of(partition, quorum.scheme).all_replicas) for partition in partitions]
+    if any(emptied):
+        return "all" if all(emptied) else "partitions"
+    exposed = [_may_lose_writes(view, quorum, properties.strict, stopped) for view in views]
+    return "last_writes" if (all(exposed) if properties.every_region else any(exposed)) else None
+
+
+def _may_lose_writes(view: JointPlacements, quorum: Quorum, strict: bool, stopped: frozenset[int]) -> bool:
+    """True if a write in the region of `view` could have received all its W acknowledgements from `stopped` members."""
+    ring, scheme = view.ring, quorum.scheme
+    if strict:
+        groups = [view.of(partition, scheme).read_replicas for partition in range(ring.partitions)]
+    else:  # With a sloppy quorum, any member of the region may have acknowledged a write as a fallback.
+        members = members_by_region(ring.members)[region_of(ring, view.of(0, scheme).read_replicas[0])]
+        groups = [tuple(member.number for member in members)]
+    return any(len(stopped.intersection(group)) >= min(quorum.w, len(group)) for group in groups)

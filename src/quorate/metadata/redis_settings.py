@@ -1,0 +1,16 @@
+"""The settings of the Redis front ends that the cluster's metadata holds."""
+
+from __future__ import annotations
+
+import msgspec
+
+from quorate.base.ranges import Text
+
+
+class RedisSettings(msgspec.Struct, frozen=True):
+    """The settings of the Redis front ends that are the same on all nodes. They are stored with the ring."""
+
+    as_redis: bool = False
+    """True if the cluster presents itself as one Redis server, instead of a Redis Cluster."""
+    events: Text = ""
+    """The letters of `notify-keyspace-events`, with A spelled out."""

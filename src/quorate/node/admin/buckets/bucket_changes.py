@@ -1,0 +1,385 @@
+"""Changes the properties of buckets, by a Paxos decision of the members.
+
+Most properties apply from the next ring version. A change of n, r, w or placement needs a *plan*, a staged change that
+may copy data (`node.admin.plans`). The reply comes when all reachable members apply the change, or after
+`PATIENCE_MS` with the pending properties. Concurrent changes run in turn if there is time. Otherwise the second is
+refused.
+
+A change of `conflicts` needs every member, and normally a plan (`values.conversion_rules`). While another plan
+runs, an empty bucket can still change. To enter or leave `conflicts=none` it needs a *switch*: one ring version makes
+its writes need a majority, and the next changes the mode. A change to `conflicts=none` succeeds only when every member
+has confirmed it.
+
+An empty bucket for a DynamoDB table needs only a majority. An absent member cannot hold writes to it, because that API
+writes only to `conflicts=none` buckets.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from quorate.base.errors import CallerError, StorageError
+from quorate.base.failure import Failure
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
+from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
+from quorate.base.limits import SCAN_PARTITIONS_MAX
+from quorate.dynamo.gossip.answers import answers, numbered
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
+from quorate.dynamo.ring.schemes import Quorum
+from quorate.interface.partial_transactions import moves_any
+from quorate.interface.store import Admin
+from quorate.metadata.bucket_epochs import UNUSED
+from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.placement.regions import nodes_of_largest, regions_of
+from quorate.metadata.plans.succession import (
+    check_beside_conversion,
+    converting,
+    switch_begun,
+    switch_ended,
+    with_buckets,
+    with_changes,
+)
+from quorate.metadata.table_names import is_for_tables
+from quorate.net.messages import Status
+from quorate.net.waits import Wait, pause, together
+from quorate.node.admin.reports.inspection import status_reports
+from quorate.node.common.component import Component, Reply, run_command
+from quorate.node.common.context import NodeContext
+from quorate.node.common.ring.confirmation import known_everywhere, members_behind
+from quorate.node.common.ring.decisions import RingDecisions
+from quorate.node.common.ring.obstacles import no_majority, removal_of
+from quorate.node.consistent.transactions.trace_survey import TraceSurvey
+from quorate.node.queries.listing.messages import Scan, ScannedPartition, ScanPosition
+from quorate.node.queries.listing.scanner import Scanner
+
+PATIENCE_MS: Final = 1_000.0
+"""How long a request waits for plans before it replies: first for any plan that is already running, then for its
+own."""
+ROUND_TRIPS: Final = 8
+"""The deadline grows by this many round trips to the farthest member, because a plan needs several rounds of votes."""
+CONVERSION_PATIENCE_MS: Final = 2_500.0
+"""Extra waiting time for a change of `conflicts`, since applications rely on the new mode as soon as they get the
+reply. The total must stay below the clients' timeout of 5 s."""
+CONFIRMATION_MS_MIN: Final = 500.0
+"""The least time that members get to confirm `conflicts=none`, even if the plan has used up the deadline."""
+ABANDONED_MS: Final = 10_000
+"""A member cancels a switch of `conflicts` that is still unfinished after this long, plus a random delay of up to the
+same length."""
+ASK_INTERVAL_MS: Final = 20.0
+SURVEY_INTERVAL_MS: Final = 200.0
+SURVEY_TIMEOUT_MS: Final = 1_000
+CHANGES_SHOWN_MAX: Final = 64
+
+
+class Survey(NamedTuple):
+    """The members' answer to whether a bucket is empty. If it is, `conflicts` can change without a conversion."""
+
+    absent: list[int]
+    """Members that did not answer."""
+    empty: bool | None
+    """True if neither this node nor any member that answered holds a live value of the bucket. None if that is unknown
+    for now: hints are being delivered, a replica is bootstrapping, or the ring has just changed."""
+
+
+class BucketChanges(Component):
+    def __init__(self, node: NodeContext, decisions: RingDecisions, scanner: Scanner, traces: TraceSurvey) -> None:
+        super().__init__(node)
+        self._traces = traces
+        self._scanner = scanner
+        self._decisions = decisions
+        self._watches_switches = False
+
+    def on_ring(self) -> None:
+        """Call this with each new ring. It sets a timer that ends any abandoned switch of `conflicts`."""
+        switching = self._view.metadata.switching
+        if switching and not self._watches_switches:
+            self._watches_switches = True
+            delay_ms = ABANDONED_MS + self._ports.rng.below(ABANDONED_MS)
+            self._ports.scheduler.call_later(delay_ms, partial(self._end_abandoned, switching))
+
+    def _end_abandoned(self, seen: Mapping[bytes, int]) -> None:
+        for bucket, since in seen.items():
+            if self._view.serves and self._view.metadata.switching.get(bucket) == since:
+                self._decisions.decide(partial(switch_ended, bucket=bucket, since=since, buckets=None), lambda _: None)
+        self._watches_switches = False
+        self.on_ring()
+
+    def set(self, bucket: bytes, changes: Mapping[str, str], reply: Reply) -> None:
+        """Change properties of a bucket, as described for `interface.store.Store.set_bucket`."""
+        run_command(self._set(bucket, changes), reply)
+
+    async def _set(self, bucket: bytes, changes: Mapping[str, str]) -> Admin | Failure:
+        if not self._view.serves:
+            return Failure("unavailable", self._rings.why_not_serving)
+        way_ms = self._peers.patience_ms(self._view.other_numbers)
+        ends_ms = self._ports.clock.monotonic_ms() + PATIENCE_MS + ROUND_TRIPS * way_ms
+        if "conflicts" in changes:
+            ends_ms += CONVERSION_PATIENCE_MS
+        if bucket != DEFAULTS:
+            check_bucket_name(bucket)
+        # Refuse an invalid change first, even if no majority is reachable.
+        before, table = self._view.metadata.buckets, _table(self._view.metadata, bucket, changes)
+        if stuck := await no_majority(self._node) or await self._withheld(before, table):
+            return stuck
+        while True:
+            version = self._view.version
+            found = await self._survey(bucket, changes)
+            if found is not None and (refusal := self._refusal(bucket, changes, found)):
+                return refusal
+            failure = await self._decide(bucket, changes, found, ends_ms)
+            if failure is None:
+                break
+            if failure.kind != "caller" or not await self._newer(version, ends_ms):
+                return failure
+        plan = self._view.ring.transition
+        if found is not None and plan is not None and plan.reads_before and "becomes" not in self.document(bucket):
+            plan = None  # The running plan belongs to another change, so do not wait for it.
+        while plan is not None and (now := self._view.ring.transition) is not None and now.plan == plan.plan:
+            if not await self._newer(self._view.version, ends_ms):
+                break
+        return await self._result(bucket, changes, table.properties(bucket), found is not None, ends_ms)
+
+    async def _withheld(self, before: BucketTable, after: BucketTable) -> Failure | None:
+        """Return a failure if the change would copy incomplete data to new replicas. After members have lost their
+        disks, a bucket may hold only some of a transaction's writes (`interface.partial_transactions`)."""
+        lost = await self._traces.lost_disks() if moves_any(before, after, UNUSED, None, 0) else None
+        if lost is None or not lost.emptied:
+            return None
+        present = self._view.metadata
+        if not moves_any(before, after, present.bucket_epochs, lost.exposure(present).names, lost.version):
+            return None
+        return Failure("caller", f"nothing was changed: {lost.notice(present)}")
+
+    async def _decide(
+        self, bucket: bytes, changes: Mapping[str, str], found: Survey | None, ends_ms: float
+    ) -> Failure | None:
+        changed = partial(_following, bucket, changes, found)
+        refusal = self._decisions.refusal(changed)
+        if refusal is None:
+            return await self._decisions.decided(changed)
+        is_empty, in_time = found is not None and found.empty, self._ports.clock.monotonic_ms() < ends_ms
+        if is_empty and in_time and self._decisions.refusal(partial(_without_plan, bucket, changes)) is None:
+            return await self._switch(bucket, changes, refusal)
+        return refusal
+
+    async def _switch(self, bucket: bytes, changes: Mapping[str, str], refusal: Failure) -> Failure | None:
+        """Change `conflicts` without a plan: first make the bucket's writes need a majority, then change the mode.
+        Returns `refusal` if the bucket cannot be confirmed as empty between the two steps."""
+        failure = await self._decisions.decided(partial(switch_begun, bucket=bucket))
+        since = self._view.metadata.switching.get(bucket)
+        if failure is not None or since is None:
+            return failure or refusal
+        failure = refusal
+        found = None if await self._lagging(bucket, 0) else await self._survey(bucket, changes)
+        if found is not None and found.empty and not found.absent:
+            failure = await self._decisions.decided(partial(_switched, bucket, changes, since))
+        if self._view.metadata.switching.get(bucket) == since:
+            await self._decisions.decided(partial(switch_ended, bucket=bucket, since=since, buckets=None))
+        return failure
+
+    async def _result(
+        self, bucket: bytes, changes: Mapping[str, str], wanted: BucketProperties, converts: bool, ends_ms: float
+    ) -> Admin | Failure:
+        """Wait until the other members know of a decided change, and build the reply."""
+        if not converts or not self._view.bucket(bucket).serialised:
+            await known_everywhere(self._node, self._view.version)
+        elif lagging := await self._lagging(bucket, ends_ms):
+            text = f"the change is decided, but {', '.join(lagging)} has not confirmed it"
+            return Failure("unknown", f"{text}. Run no MULTI there until `quorate status` shows no problem", lagging)
+        decided = self._view.metadata.buckets.properties(bucket)
+        if any(getattr(decided, name) != getattr(wanted, name) for name in changes):
+            return Failure("unknown", "the change was decided, and has been taken back or changed again since")
+        return Admin(self.document(bucket))
+
+    async def _lagging(self, bucket: bytes, ends_ms: float) -> list[str]:
+        """Wait until every member uses this node's ring, and return the names of those that do not in time.
+
+        A member that does not know of `conflicts=none` would run a MULTI without isolation.
+        """
+        members = [
+            member for member in self._view.other_numbers if self._peers.usable(member) or not is_for_tables(bucket)
+        ]
+        ends_ms = max(ends_ms, self._ports.clock.monotonic_ms() + CONFIRMATION_MS_MIN)
+        return self._peers.names(await members_behind(self._node, members, self._view.version, ends_ms))
+
+    def _is_conversion(self, bucket: bytes, changes: Mapping[str, str]) -> bool:
+        """True if `changes` are valid, and change `conflicts`."""
+        try:
+            return _converts(self._view.metadata, _table(self._view.metadata, bucket, changes), bucket)
+        except CallerError:
+            return False
+
+    async def _survey(self, bucket: bytes, changes: Mapping[str, str]) -> Survey | None:
+        """Ask the members whether the bucket is empty. None if `changes` leave `conflicts` as it is."""
+        if not self._is_conversion(bucket, changes):
+            return None
+        ends_ms = self._ports.clock.monotonic_ms() + PATIENCE_MS
+        while True:
+            version = self._view.version
+            found = await survey(self._node, self._scanner, bucket)
+            suffices = found.empty is not None or self._view.metadata.ring.transition is None
+            if (suffices and not self._needed(bucket, found)) or self._ports.clock.monotonic_ms() >= ends_ms:
+                return found
+            await pause(self._ports, SURVEY_INTERVAL_MS if self._view.version == version else ASK_INTERVAL_MS)
+
+    def _needed(self, bucket: bytes, found: Survey) -> list[int]:
+        """The unreachable members that block a change of `conflicts`. None do if the bucket is empty and is becoming a
+        DynamoDB table."""
+        is_new_table = _is_new_table(self._view.metadata, bucket)
+        return [] if is_new_table and found.empty else found.absent
+
+    def _refusal(self, bucket: bytes, changes: Mapping[str, str], found: Survey) -> Failure | None:
+        """The failure to report if absent members prevent a change of `conflicts`."""
+        if not self._is_conversion(bucket, changes) or not self._needed(bucket, found):
+            return None
+        # Refuse even if the bucket looks empty: the absent member may hold a w=1 write or an undecided Paxos proposal.
+        names, way_out = self._peers.names(found.absent), removal_of(self._view, found.absent)
+        text = f"nothing was changed. Changing conflicts needs every member, and {', '.join(names)} did not answer"
+        return Failure("unavailable", f"{text}. Start it, or if it is lost for good, run {way_out}", names)
+
+    def document(self, bucket: bytes) -> dict[str, Any]:
+        """The reply that shows a bucket's properties, and those that a running plan will give it."""
+        view = self._view
+        after = view.metadata.buckets.properties(bucket)
+        return {"bucket": bucket.decode(errors="replace"), **view.bucket(bucket).properties.becoming(after)}
+
+    def _newer(self, version: int, ends_ms: float) -> Wait[bool]:
+        return self._rings.newer(version, ends_ms - self._ports.clock.monotonic_ms())
+
+
+async def survey(node: NodeContext, scanner: Scanner, bucket: bytes) -> Survey:
+    """Ask all reachable members whether `bucket` is empty. `DEFAULTS` asks about all buckets."""
+    view, peers, storage = node.view, node.peers, node.storage
+    reports = await status_reports(peers, list(filter(peers.usable, view.other_numbers)), SURVEY_TIMEOUT_MS)
+    absent = [member for member in view.other_numbers if member not in reports]
+    table = view.bucket_epochs
+    changed = table.changed if bucket == DEFAULTS else table.entry(bucket).changed
+    if table.keeps_several(bucket) or (view.bucket(bucket).serialised and changed > view.drained_version):
+        # Count the bucket as not empty: records may exist from a running bulk load, or from contents that were replaced
+        # or recently deleted.
+        return Survey(absent, False)
+    # Check hints before records. A hint that is delivered between the two checks is then seen at least once.
+    awaiting = peers.names(list(storage.hints.by_replica))
+    awaiting += [name for report in reports.values() for name in report["hints"]["homes"]]
+    if not set(awaiting) <= set(peers.names(absent)):
+        return Survey(absent, None)
+    listed, partitions = ALL_BUCKETS if bucket == DEFAULTS else table.live(bucket), view.ring.partitions
+    scans = []
+    for first in range(0, partitions, SCAN_PARTITIONS_MAX):
+        positions = [ScanPosition(one, b"") for one in range(first, min(first + SCAN_PARTITIONS_MAX, partitions))]
+        scans.append(Scan(0, SURVEY_TIMEOUT_MS, view.version, listed, b"", positions, 1))
+    if not await storage.tails.applied(listed):
+        return Survey(absent, None)
+    try:
+        for scan in scans:
+            if not _lists_nothing(scan, scanner.scan(scan)):
+                return Survey(absent, False)
+            await pause(node.ports, 0)
+    except StorageError:
+        return Survey(absent, None)
+    found = await together(answers(peers, list(reports), partial(numbered, scan), SURVEY_TIMEOUT_MS) for scan in scans)
+    answered = [
+        _lists_nothing(scan, reply.partitions)
+        for scan, replies in zip(scans, found, strict=True)
+        for reply in replies.values()
+        if reply.status == Status.OK
+    ]
+    if all(answered) and len(answered) < len(scans) * len(reports):
+        return Survey(absent, None)
+    return Survey(absent, all(answered))
+
+
+def _lists_nothing(scan: Scan, found: list[ScannedPartition]) -> bool:
+    return len(found) == len(scan.positions) and all(one.complete and not one.keys for one in found)
+
+
+def changing(metadata: ClusterMetadata) -> list[dict[str, Any]]:
+    """The before and after settings of the buckets that the running plan changes, starting with the defaults."""
+    quorums, former = metadata.quorums(), metadata.former
+    followed, regions = quorums[DEFAULTS], regions_of(metadata.ring)
+    converted = None if former is None else former.converts
+
+    def mode(table: BucketTable | None, name: bytes) -> dict[str, str]:
+        return {"conflicts": table.properties(name).conflicts} if table is not None and name == converted else {}
+
+    if isinstance(converted, bytes):
+        quorums.setdefault(converted, followed)
+    found = [
+        {
+            "bucket": None if name == DEFAULTS else name.decode(errors="backslashreplace"),
+            "before": _quorum(quorum.before, quorum, regions) | mode(former, name),
+            "after": _quorum(quorum, quorum.before, regions) | mode(metadata.buckets, name),
+        }
+        for name, quorum in quorums.items()
+        if name == converted or (quorum.former is not None and (name == DEFAULTS or quorum != followed))
+    ]
+    return found[:CHANGES_SHOWN_MAX]
+
+
+def _quorum(quorum: Quorum, other: Quorum, regions: Sequence[str]) -> dict[str, Any]:
+    """Describe `quorum` by its n, r and w. Regions and placement are listed only if `other` has different ones."""
+    found: dict[str, Any] = {"n": quorum.n, "r": quorum.r, "w": quorum.w}
+    if quorum.regions != other.regions:
+        found["regions"] = ",".join(name for place, name in enumerate(regions) if quorum.regions >> place & 1)
+    if quorum.pinned_to != other.pinned_to:
+        found["placement"] = "spread" if quorum.pinned_to is None else "together"
+    return found
+
+
+def _following(
+    bucket: bytes, changes: Mapping[str, str], found: Survey | None, present: ClusterMetadata
+) -> ClusterMetadata:
+    """The metadata after `changes`, which may begin a plan. Raises `CallerError`."""
+    table = _table(present, bucket, changes)
+    check_beside_conversion(present, table)
+    if not _converts(present, table, bucket):
+        return with_buckets(present, table)
+    if found is None:
+        raise CallerError("conflicts was changed at the same time; repeat the command")
+    # Prefer a plan even if the bucket was found empty, because a write may have arrived since that check.
+    if found.empty and (found.absent or present.ring.transition is not None):
+        merges = not (present.buckets.properties(bucket).serialised or table.properties(bucket).serialised)
+        if merges or _is_new_table(present, bucket):
+            return with_buckets(present, table)
+    return converting(present, table, bucket)
+
+
+def _without_plan(bucket: bytes, changes: Mapping[str, str], present: ClusterMetadata) -> ClusterMetadata:
+    """The metadata after `changes` to an empty bucket, which needs no plan. Raises `CallerError`."""
+    table = _table(present, bucket, changes)
+    check_beside_conversion(present, table)
+    return with_buckets(present, table)
+
+
+def _switched(bucket: bytes, changes: Mapping[str, str], since: int, present: ClusterMetadata) -> ClusterMetadata:
+    """The metadata that applies `changes` and ends the switch which ring version `since` began."""
+    return switch_ended(present, bucket, since, _without_plan(bucket, changes, present).buckets)
+
+
+def _is_new_table(present: ClusterMetadata, bucket: bytes) -> bool:
+    return is_for_tables(bucket) and not present.read_table().properties(bucket).serialised
+
+
+def _converts(present: ClusterMetadata, table: BucketTable, bucket: bytes) -> bool:
+    return table.properties(bucket).conflicts != present.buckets.properties(bucket).conflicts
+
+
+def _table(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:
+    """The bucket table after `changes`. Raises `CallerError` if they are invalid for this cluster."""
+    table = with_changes(present, bucket, changes)
+    if present.level == FEATURE_LEVEL_MIN and table.settings(bucket).placement is not None:
+        raise CallerError("placement needs feature level 10. Upgrade all nodes, then run `quorate level raise`")
+    before, after = present.buckets.properties(bucket), table.properties(bucket)
+    members = nodes_of_largest(present.ring.members)
+    known = regions_of(present.ring)
+    unknown = [region for region in after.region_names if region not in known]
+    if unknown and after != before:
+        raise CallerError(f"no region is called '{unknown[0]}'; there are: {', '.join(filter(None, known)) or 'none'}")
+    # Check n only if it changes. A forced removal can leave fewer than n members, and the operator must still be able
+    # to change r and w.
+    if after.n > members and after.n != before.n:
+        advice = f"add nodes, or choose n={members}"
+        raise CallerError(f"n={after.n} needs {after.n} nodes, and the cluster has {members}: {advice}")
+    return table

@@ -1,0 +1,224 @@
+"""Deletes, loads and rolls back whole buckets. Each operation is one ring change, which gives the bucket another
+*epoch*: a generation of its contents (`metadata.bucket_epochs`).
+
+The reply comes when all reachable members use the new ring. An absent member may accept writes to the old contents
+until it reconnects. So a client's flush needs all members, and an operator's change is refused unless the absent
+members can copy those writes to the new contents later (`replica.late_write_rules`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.databases import FUNCTIONS
+from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
+from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.ring.buckets import DEFAULTS, is_read_only, majority
+from quorate.dynamo.ring.view import BucketView
+from quorate.interface.partial_transactions import LostDisks
+from quorate.interface.store import Admin, BucketEpochStep
+from quorate.metadata.bucket_epochs import BucketEpochs
+from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.messages import StandingAsk
+from quorate.metadata.placement.regions import shown_region
+from quorate.metadata.view import NodeView
+from quorate.net.waits import pause
+from quorate.node.admin.reports.inspection import status_reports
+from quorate.node.common.component import Component, Reply, run_command
+from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.write_holds import WriteHolds
+from quorate.node.common.ring.confirmation import members_behind
+from quorate.node.common.ring.decisions import RingDecisions
+from quorate.node.common.ring.obstacles import no_majority
+from quorate.node.consistent.transactions.trace_survey import TraceSurvey
+from quorate.replica.late_write_rules import REPLY_DELAY_MS, could_acknowledge
+
+CHANGED: Final = "the bucket has been deleted or replaced in the meantime"
+COULD_WRITE: Final = (
+    "nothing was changed: the members that are out of reach could still acknowledge writes, which this change would "
+    "lose. Start them, or repeat the command with --force if they are stopped"
+)
+ASK_TIMEOUT_MS: Final = 1_500
+ADOPTED_WITHIN_MS: Final = 3_000
+
+Change = Callable[[ClusterMetadata, int], BucketEpochs]
+"""A function that computes the new bucket epochs from the current metadata and the next ring version. May raise
+`CallerError`."""
+
+
+class BucketEpochChanges(Component):
+    def __init__(self, node: NodeContext, decisions: RingDecisions, traces: TraceSurvey) -> None:
+        super().__init__(node)
+        self._traces = traces
+        self._decisions = decisions
+
+    def delete(self, buckets: Sequence[bytes], reply: Reply, if_live: int | None = None, force: bool = False) -> None:
+        """Delete buckets with all their epochs, as described for `interface.store.ClusterAdmin.delete_buckets`."""
+
+        def deleted(present: ClusterMetadata, version: int) -> BucketEpochs:
+            table = present.bucket_epochs
+            if if_live is not None and any(table.entry(name).live != if_live for name in buckets):
+                raise CallerError(CHANGED)
+            return table.deleted(buckets, version, _spared(present, buckets))
+
+        run_command(self._decided(buckets, deleted, force), reply)
+
+    def flush(self, holds: WriteHolds, buckets: Sequence[bytes], reply: Reply) -> None:
+        """Empty buckets for a client, as described for `interface.store.ClusterAdmin.flush_buckets`."""
+
+        def flushed(present: ClusterMetadata, version: int) -> BucketEpochs:
+            functions = [FUNCTIONS] if FUNCTIONS in present.buckets.buckets else []
+            return present.bucket_epochs.flushed(buckets, version, _spared(present, buckets) + functions)
+
+        async def everywhere() -> Admin | Failure:
+            if missing := await self._away():
+                return self._peers.failure("unavailable", "not every member can be reached", missing)
+            if holds.holds_any(buckets):
+                return Failure("unavailable", "a backup is being restored")
+            result = await self._decided(buckets, flushed)
+            if isinstance(result, Admin) and result.document["unreached"]:
+                return Failure("unknown", f"the flush has not reached {', '.join(result.document['unreached'])} yet")
+            return result
+
+        run_command(everywhere(), reply)
+
+    async def _away(self) -> list[int]:
+        usable = list(filter(self._peers.usable, self._view.other_numbers))
+        found = await answers(self._peers, usable, StandingAsk, ASK_TIMEOUT_MS)
+        return [member for member in self._view.other_numbers if member not in found]
+
+    def take(self, bucket: bytes, step: BucketEpochStep, staged: int, reply: Reply, force: bool = False) -> None:
+        """Take one step of a load or rollback, as described for `interface.store.ClusterAdmin.change_bucket_epoch`."""
+        lost = LostDisks()
+
+        def changed(present: ClusterMetadata, version: int) -> BucketEpochs:
+            table = present.bucket_epochs
+            match step:
+                case "stage":
+                    return table.with_staged(bucket, version)
+                case "swap":
+                    return table.swapped_in(bucket, staged, version)
+                case "cancel":
+                    return table.without_staged(bucket, staged, version)
+                case "rollback" if staged and table.entry(bucket).changed != staged:
+                    raise CallerError(CHANGED)
+                case "rollback":
+                    return _unless_partial(present, table.rolled_back(bucket, version), lost)
+                case "prune":
+                    return table.without_previous(bucket, version)
+
+        async def taken() -> Admin | Failure:
+            nonlocal lost
+            if step == "rollback":
+                lost = await self._traces.lost_disks()
+            if self._view.region_of and step in ("stage", "swap"):
+                failure = self._region_away(bucket) or (await self._region_behind() if step == "swap" else None)
+                if failure is not None:
+                    return failure
+            return await self._decided([bucket], changed, force or step in ("cancel", "prune"))
+
+        run_command(taken(), reply)
+
+    def _region_away(self, bucket: bytes) -> Failure | None:
+        """A failure if a region that stores the bucket is unreachable. Its clients would later see a partial load."""
+        view = self._view
+        placements = [placement for one in view.listed(bucket) for placement in one.placements]
+        all_replicas = sorted({member for placement in placements for member in placement.all_replicas})
+        reached = {view.region, *(view.region_of.get(member) for member in all_replicas if self._peers.usable(member))}
+        if away := [member for member in all_replicas if view.region_of.get(member) not in reached]:
+            region = shown_region(view.region_of[away[0]])
+            return self._peers.failure("unavailable", f"a load needs every region, and {region} is not in reach", away)
+        return None
+
+    async def _region_behind(self) -> Failure | None:
+        """Return a failure if any member still has hints for another region, which would then lack part of the load."""
+        view, peers = self._view, self._peers
+        members = [*filter(peers.usable, view.other_numbers)]
+        reports = await status_reports(peers, members, ASK_TIMEOUT_MS)
+        owed = {member: report["hints"]["homes"] for member, report in reports.items()}
+        owed[self._ports.number] = peers.names(list(self._storage.hints.by_replica))
+        behind = [
+            member
+            for member in (self._ports.number, *members)
+            for holder, names in owed.items()
+            if view.region_of.get(holder) != view.region_of.get(member) and view.names.get(member) in names
+        ]
+        if behind:
+            return peers.failure("unavailable", "another region is still receiving the load", sorted(set(behind)))
+        return None
+
+    async def _decided(self, buckets: Sequence[bytes], change: Change, force: bool = False) -> Admin | Failure:
+        view = self._view
+        before = decided = view.bucket_epochs
+
+        def following(present: ClusterMetadata) -> ClusterMetadata:
+            nonlocal before, decided
+            before, decided = present.bucket_epochs, change(present, present.ring.version + 1)
+            return replace(present.next_version(), used_bucket_epochs=decided)
+
+        if not view.serves:
+            return Failure("unavailable", self._rings.why_not_serving)
+        for name in buckets:
+            if name != ALL_BUCKETS:
+                check_bucket_name(name)
+        if failure := self._decisions.refusal(following) or await no_majority(self._node):
+            return failure
+        away = await self._away()
+        if away and not force and could_acknowledge(away, _write_quorums(view, buckets)):
+            return self._peers.failure("unavailable", COULD_WRITE, away)
+        if failure := await self._decisions.decided(following):
+            return failure
+        reached = [member for member in view.other_numbers if member not in away]
+        ends_ms = self._ports.clock.monotonic_ms() + ADOPTED_WITHIN_MS
+        if behind := await members_behind(self._node, reached, decided.changed, ends_ms, ASK_TIMEOUT_MS):
+            return self._peers.failure("unknown", "the change is decided, but not in effect everywhere yet", behind)
+        replaced = [name for name in buckets if name == ALL_BUCKETS or before.live(name) != decided.live(name)]
+        if away and any(name == ALL_BUCKETS or not view.bucket(name).serialised for name in replaced):
+            await pause(self._ports, REPLY_DELAY_MS)
+        entry, unreached = decided.entry(buckets[0] if buckets else ALL_BUCKETS), self._peers.names(away)
+        return Admin({"live": entry.live, "previous": entry.previous, "staged": entry.staged, "unreached": unreached})
+
+
+def _write_quorums(view: NodeView, buckets: Sequence[bytes]) -> Iterator[tuple[Sequence[int], int]]:
+    """Yield (members, acknowledgements needed) for each group of members that could accept a write to these buckets.
+
+    The bucket's w is ignored, because a request may ask for a lower one. In an always-writable bucket the result is 2,
+    although one member can accept a write: a member that was cut off alone copies its writes to the bucket's new
+    contents when it reconnects, so none is lost.
+    """
+    names = [DEFAULTS, *view.named()] if ALL_BUCKETS in buckets else buckets
+    kinds: dict[object, BucketView] = {(one.scheme, one.serialised): one for one in map(view.bucket, names)}
+    for bucket in kinds.values():
+        if bucket.serialised:
+            sides = dict.fromkeys([side for one in bucket.placements for side in one.sides or (one.read_replicas,)])
+            yield from [(side, majority(len(side))) for side in sides]
+            continue
+        # Count all members of each region, not only the replicas: any of them can acknowledge a write as a fallback.
+        regions = [view.region_of.get(member) for one in bucket.placements for member in one.all_replicas]
+        for region in dict.fromkeys(regions):
+            members = [member for member in view.names if view.region_of.get(member) == region]
+            yield members, min(2, len(members))
+
+
+def _unless_partial(present: ClusterMetadata, table: BucketEpochs, lost: LostDisks) -> BucketEpochs:
+    """Return `table`, the result of a rollback. Raises `CallerError` if the rollback would bring back keys that may
+    hold only part of a transaction, because members have lost their disks."""
+    if lost.emptied:
+        after = lost.exposure(replace(present, used_bucket_epochs=table))
+        if not set(after.buckets) <= set(lost.exposure(present).buckets):
+            raise CallerError(f"nothing was changed: {lost.notice(present)}")
+    return table
+
+
+def _spared(present: ClusterMetadata, buckets: Sequence[bytes]) -> list[bytes]:
+    """The read-only buckets, which survive a deletion of all buckets. Raises `CallerError` if one of them is named in
+    `buckets`."""
+    read_only = [name for name, settings in present.buckets.buckets.items() if settings.read_only]
+    if named := [name for name in read_only if name in buckets]:
+        raise CallerError(is_read_only(named[0]))
+    return read_only

@@ -1,0 +1,143 @@
+"""Merges a fork: two different rings that were decided for the same version.
+
+A fork can arise if a member forgets a Paxos vote and no reachable member notices, for example after a restore from a
+snapshot (`node.admin.peers.incarnations` has the exact conditions). It can also arise if two operators run `quorate
+force`.
+
+Each ring lists the digests of its predecessors. So a node notices a fork when it adopts a ring that does not list its
+previous one, or when it receives a different ring of its own version. The node then proposes the other ring's bucket
+settings as ordinary changes, unless its own ring contradicts them. Contradictions and changes of members are only
+logged.
+
+If the two rings have different voters, each group would keep deciding for itself, so the operator must resolve the
+fork.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import Final
+
+from msgspec.structs import asdict, replace
+
+from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
+from quorate.interface.store import Admin
+from quorate.metadata.contents import ClusterMetadata, of_value
+from quorate.metadata.paxos.protocol import RingValue
+from quorate.net.waits import Wait, pause, run
+from quorate.node.admin.buckets.bucket_changes import BucketChanges
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.common.ring.decisions import RingDecisions
+
+log = logging.getLogger(__name__)
+
+FORKS_MAX: Final = 4
+"""The most forked rings that may wait to be merged."""
+RETRY_MS: Final = 2_000.0
+TRIES_MAX: Final = 100
+USERS_SHOWN_MAX: Final = 16
+
+
+class RingForks(Component):
+    def __init__(self, node: NodeContext, decisions: RingDecisions, buckets: BucketChanges) -> None:
+        super().__init__(node)
+        self._decisions = decisions
+        self._buckets = buckets
+        self._waiting: list[RingValue] = []
+
+    def keep_both(self, other: RingValue) -> None:
+        """Queue the forked ring `other` to be merged into this node's ring. Raises `PeerError` if it is invalid."""
+        present = self._rings.chain.confirmed
+        of_value(other)
+        if other.voters != present.voters:
+            log.error("Conflicting forced rings at version %d. Run `quorate force` again", other.version)
+            return
+        if len(self._waiting) >= FORKS_MAX or other in self._waiting:
+            return
+        self._waiting.append(other)
+        if len(self._waiting) == 1:
+            run(self._keep_both())
+
+    async def _keep_both(self) -> None:
+        while self._waiting:
+            other = self._waiting[0]
+            log.warning("ring version %d was decided twice: the changes of both are kept", other.version)
+            for _ in range(TRIES_MAX):
+                if self._view.serves and await self._merged(other):
+                    break
+                await pause(self._ports, RETRY_MS)
+            del self._waiting[0]
+
+    async def _merged(self, other: RingValue) -> bool:
+        """Apply the changes of `other` to this node's ring. Returns False if that must be retried."""
+        rings, view = self._rings, self._view
+
+        def newer(present: ClusterMetadata) -> ClusterMetadata:
+            if present.ring.version > other.version:
+                raise CallerError("the fork has ended")
+            return present.next_version()
+
+        if rings.chain.confirmed.position <= other.position:
+            # Decide a newer version first. The nodes on both branches adopt it, which ends the fork.
+            failure = await self._decisions.decided(newer)
+            if failure is not None and rings.chain.confirmed.position <= other.position:
+                return False
+        theirs = of_value(other)
+        for bucket, changes in lost_settings(view.metadata.buckets, theirs.buckets).items():
+            reply = await Wait[Admin | Failure](partial(self._buckets.set, bucket, changes))
+            if isinstance(reply, Failure) and reply.kind != "caller":
+                return False
+            if isinstance(reply, Failure):
+                words = " ".join(f"{name}={text}" for name, text in changes.items())
+                log.error("%s of bucket '%s' is lost: %s", words, bucket.decode(errors="replace"), reply.message)
+        if not await self._keep_bucket_epochs(theirs):
+            return False
+        lost_users = [name for name, user in theirs.users.items() if view.metadata.users.get(name) != user]
+        if lost_users:
+            names = ", ".join(lost_users[:USERS_SHOWN_MAX])
+            log.error("changes of these users were decided twice, and one of each is lost: %s. Check them", names)
+        if theirs.indexes != view.metadata.indexes:
+            log.error("a change of indexes was decided twice, and one may be lost. Check `quorate index list`")
+        if theirs.ring.members != view.ring.members:
+            log.error("another change of members was decided as ring version %d, and is lost: repeat it", other.version)
+        return True
+
+    async def _keep_bucket_epochs(self, theirs: ClusterMetadata) -> bool:
+        """Merge the bucket deletions and replacements of the other ring, `theirs`. Nodes may already have acted on
+        them."""
+
+        def merged(present: ClusterMetadata) -> ClusterMetadata:
+            table = present.bucket_epochs.merged(theirs.bucket_epochs, present.ring.version + 1)
+            return replace(present.next_version(), used_bucket_epochs=table)
+
+        present = self._view.metadata
+        try:
+            if merged(present).bucket_epochs is present.bucket_epochs:
+                return True
+        except CallerError as error:
+            log.error("buckets that the other decision has deleted or replaced are unchanged: %s", error)
+            return True
+        return await self._decisions.decided(merged) is None
+
+
+def lost_settings(present: BucketTable, other: BucketTable) -> dict[bytes, dict[str, str]]:
+    """Return the bucket settings that are set in `other` and unset in `present`, as {bucket: {property: text}}.
+
+    A setting with different values in the two tables is logged and left out.
+    """
+    lost: dict[bytes, dict[str, str]] = {}
+    for bucket, settings in {DEFAULTS: other.defaults, **other.buckets}.items():
+        ours = asdict(present.settings(bucket))
+        for name, value in asdict(settings).items():
+            if value is None or value == ours[name]:
+                continue
+            if ours[name] is None:
+                lost.setdefault(bucket, {})[name] = str(value).lower()
+            else:
+                said = f"{name}={ours[name]} of bucket '{bucket.decode(errors='replace')}'"
+                log.warning("%s stays; the other decision was %s=%s", said, name, value)
+    return lost

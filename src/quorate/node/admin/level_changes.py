@@ -1,0 +1,82 @@
+"""Raises the cluster's *feature level*, which enables features that older releases lack (`base.feature_level`).
+
+Every member must support the new level. Each is asked directly, because gossip may show a release that the member no
+longer runs. The level is then decided by Paxos, like any change of the ring. That fails if the membership has changed
+since the members were asked.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.base.members import Member
+from quorate.interface.store import Admin
+from quorate.metadata.contents import ClusterMetadata
+from quorate.net.waits import run
+from quorate.node.admin.reports.inspection import status_reports
+from quorate.node.common.component import Component, Reply
+from quorate.node.common.context import NodeContext
+from quorate.node.common.ring.decisions import RingDecisions
+
+ASK_TIMEOUT_MS: Final = 1_000
+
+Supported = dict[str, int | None]
+"""The highest feature level that each member supports, by name. None if the member did not answer."""
+
+
+class LevelChanges(Component):
+    """Carries out an operator's commands to show and raise the feature level."""
+
+    def __init__(self, node: NodeContext, decisions: RingDecisions) -> None:
+        super().__init__(node)
+        self._decisions = decisions
+
+    def show(self, reply: Reply) -> None:
+        """Reply with the cluster's feature level, and the highest level that each member supports."""
+        run(self._supported(self._view.ring.members), lambda supported: reply(self._document(supported)))
+
+    def raise_level(self, reply: Reply) -> None:
+        """Raise the feature level to the highest that all members support."""
+        run(self._raised(), reply)
+
+    async def _raised(self) -> Admin | Failure:
+        view = self._view
+        if not view.serves:
+            return Failure("unavailable", self._rings.why_not_serving)
+        asked = view.ring.members
+        supported = await self._supported(asked)
+        if view.metadata.level == FEATURE_LEVEL_MAX:
+            return self._document(supported)
+        if missing := [name for name, level in supported.items() if level is None]:
+            text = f"every member must confirm its version, and {', '.join(missing)} did not answer. Start or remove it"
+            return Failure("unavailable", text)
+        level = min(FEATURE_LEVEL_MAX, *filter(None, supported.values()))
+        if level <= view.metadata.level:
+            older = ", ".join(name for name, found in supported.items() if found == level)
+            return Failure("caller", f"upgrade {older} first: the version there supports only feature level {level}")
+
+        def raised(present: ClusterMetadata) -> ClusterMetadata:
+            if present.ring.transition is not None or present.ring.members != asked:
+                raise CallerError("the cluster is changing. Wait until `quorate transfers` shows no change")
+            return present.next_version().at_level(max(level, present.level))
+
+        return await self._decisions.apply(raised) or self._document(supported)
+
+    async def _supported(self, members: list[Member]) -> Supported:
+        others = [member.number for member in members if member.number != self._ports.number]
+        reports = await status_reports(self._peers, others, ASK_TIMEOUT_MS)
+        levels = {number: level_supported(report) for number, report in reports.items()}
+        levels[self._ports.number] = FEATURE_LEVEL_MAX
+        return {member.name: levels.get(member.number) for member in members}
+
+    def _document(self, supported: Supported) -> Admin:
+        return Admin({"feature_level": self._view.metadata.level, "supported": supported})
+
+
+def level_supported(report: dict[str, Any]) -> int:
+    """Return the highest feature level of the node that sent this status report."""
+    level = report.get("feature_level_max")
+    return max(level, FEATURE_LEVEL_MIN) if isinstance(level, int) else FEATURE_LEVEL_MIN

@@ -1,0 +1,380 @@
+"""Records the *incarnations* (starts) of this store and of its peers, to detect a store restored from an older copy.
+
+A restored store has forgotten Paxos votes that it cast, and counters that it issued under its *actor ids* in version
+vectors. Often the node detects the restore itself (`base.ports.Witness`). Otherwise its peers do: each durably records
+the incarnations that it has met, and reports them in a *greeting* when it connects (`incarnations`). A store that may
+have been restored therefore:
+
+- serves once any peer is connected, or after `PATIENCE_MS` without one. The transport refuses a copy that runs beside
+  its original.
+- reuses its actor ids once more than half of the other members know of no later incarnation. If a later incarnation had
+  reused the ids, one of those members would have met it. Until then, each key that it writes gets a new actor.
+- votes once a majority, including itself, has known of no later incarnation for `SETTLED_MS`. Only members that were
+  connected when its disk was last written count, unless all voters agree.
+
+If a peer does know a later incarnation, the store was restored. It then uses new actor ids, treats its votes as lost,
+and copies its data from the other replicas before it answers reads.
+
+The store saves its own incarnation before it creates an actor id, and a peer's before it handles that peer's messages.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.errors import PeerError, StorageError
+from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
+from quorate.base.ports import Space
+from quorate.dynamo.gossip.answers import ask
+from quorate.dynamo.gossip.messages import Probe
+from quorate.dynamo.versions.actor import EPOCH_MASK
+from quorate.metadata.paxos.protocol import majority
+from quorate.node.admin.peers.incarnations import (
+    COEXISTENCE_MS,
+    CONTACTS_MAX,
+    INCARNATIONS_MAX,
+    INCARNATIONS_MET_MAX,
+    Contact,
+    Greeting,
+    Own,
+    Verdict,
+    decode_greeting,
+    encode_greeting,
+    judge,
+)
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.storage.documents import load_whole, sealed
+
+log = logging.getLogger(__name__)
+
+INCARNATIONS_KEY: Final = b"incarnations"
+PATIENCE_MS: Final = 5_000.0
+NEVER: Final = -1.0
+RECENT_MS: Final = 10_000.0
+"""A member that disconnected this recently is still saved as connected. Otherwise a clean shutdown, which closes its
+connections first, would save no members at all."""
+RIVAL_TIMEOUT_MS: Final = 4_000.0
+"""How long a connected member has to answer when a second process with its identity connects."""
+LOOK_INTERVAL_MS: Final = 5_000.0
+LOOKS_PER_SAVE: Final = 12
+GAP_MAX_MS: Final = 2_500.0
+"""If a timer is this late, or the wall clock jumps this far, the process or its machine is assumed to have been
+suspended."""
+assert LOOK_INTERVAL_MS + GAP_MAX_MS + PEER_SILENCE_TIMEOUT_MS < COEXISTENCE_MS
+SETTLED_MS: Final = 5_000.0
+"""How long a possibly restored store waits before it votes. If it is a copy of a running store, the peers refuse it
+within this time."""
+
+
+ALIEN: Final = (
+    "one of the two nodes belongs to a copy of the cluster, and copies never merge with their originals: stop the"
+    " copies, or turn them into a cluster of their own with `quorate detach`"
+)
+RESUMED: Final = "the machine was set back together with its memory: the node begins anew, and connects again"
+
+
+class _StoredIncarnations(msgspec.Struct, array_like=True):
+    """What a store keeps on disk about its own incarnations and those of its peers."""
+
+    incarnations: list[int]
+    """This store's incarnations, ascending."""
+    met: dict[int, tuple[list[int], int, int, int]]
+    """For each member, the first four fields of `_Known`."""
+    age_ms: int = -1
+    """How long this store's latest incarnation had lasted when the record was saved."""
+    recent: list[int] = []
+    """The members that were connected when the record was saved, or shortly before."""
+    disk: int = 0
+    """This store's very first incarnation. It identifies the disk, and all copies of that disk."""
+
+
+@dataclass
+class _Known:
+    """What this process remembers of another member's incarnations."""
+
+    incarnations: list[int]
+    """The member's latest incarnations, ascending."""
+    frames: int = 0
+    """The number of frames received from the latest incarnation before `met_ms`."""
+    lasted_ms: int = 0
+    """The total duration of the connections to the latest incarnation, without the current one."""
+    disk: int = 0
+    """The member's very first incarnation."""
+    received: int = 0
+    """The transport's count of frames from the member at `met_ms`. Later frames are counted from this baseline."""
+    met_ms: float = NEVER
+    """When this process first met the latest incarnation. The next two are when it last connected and disconnected."""
+    joined_ms: float = NEVER
+    left_ms: float = NEVER
+    connected: bool = False
+
+    def lasted_until(self, now_ms: float) -> int:
+        """Return the total time for which the member's latest incarnation has been connected."""
+        return self.lasted_ms + (int(now_ms - self.joined_ms) if self.connected else 0)
+
+    @property
+    def incarnation(self) -> int:
+        return self.incarnations[-1]
+
+
+class Incarnations(Component):
+    def __init__(self, node: NodeContext, on_failure: Callable[[StorageError], None]) -> None:
+        super().__init__(node)
+        self._on_failure = on_failure
+        self._began_ms = self._watching_ms = node.ports.clock.monotonic_ms()
+        """When the current incarnation began, and since when this process has run without a stall."""
+        self._clocks = (self._began_ms, node.ports.clock.wall_ms())
+        """The monotonic clock and the wall clock at the last check."""
+        self._looks = 0
+        # A damaged record is treated as missing. The peers still remember this store's incarnations.
+        raw = load_whole(node.ports.engine, INCARNATIONS_KEY)
+        stored = _StoredIncarnations([], {}) if raw is None else msgspec.msgpack.decode(raw, type=_StoredIncarnations)
+        self._last = stored
+        self._incarnations = [*stored.incarnations, node.storage.epochs.born][-INCARNATIONS_MAX:]
+        self._disk = stored.disk or self._incarnations[0]
+        self._known = {member: _Known(*met) for member, met in stored.met.items()}
+        self.on_restarted: Callable[[], None] = lambda: None
+        """Called when a peer has a new incarnation, and has therefore lost whatever it kept only in memory."""
+        self._attested: dict[int, bool] = {}
+        """Maps each member that has sent a greeting to True if that member knows of no later incarnation of this
+        store."""
+        self._votes_attested = not node.view.other_numbers
+        """True if the previous check found no sign that this store was restored. Voting needs two such checks in a
+        row."""
+        self._recent = stored.recent
+        self._save()
+
+    @property
+    def incarnation(self) -> int:
+        return self._incarnations[-1]
+
+    def start(self) -> None:
+        """Start the periodic checks. If this store may have been restored, serve after `PATIENCE_MS` at the latest."""
+        self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._look)
+        self._look_at_actors()
+        self._look_at_votes()
+        if self._rings.doubted:
+            self._ports.scheduler.call_later(PATIENCE_MS, self._serve)
+
+    def stop(self) -> None:
+        """Save the record of incarnations at shutdown, with the latest message counts and durations."""
+        self._note(always=True)
+
+    # --- connections ---
+
+    def greet(self, member: int) -> bytes:
+        self._check_clocks()
+        contacts = self._contacts()
+        latest = sorted(contacts, key=lambda number: (number != member, contacts[number].last_ms))
+        known = self._known.get(member)
+        told = {number: contacts[number] for number in latest[:CONTACTS_MAX]}
+        now_ms = self._ports.clock.monotonic_ms()
+        greeting = Greeting(int(now_ms - self._watching_ms), told, disk=self._disk)
+        if known is not None:
+            greeting = replace(greeting, met=known.incarnations, lasted_ms=known.lasted_until(now_ms))
+        return encode_greeting(greeting)
+
+    def on_greeting(self, member: int, incarnation: int, encoded: bytes) -> str:
+        """Check the greeting of `member` for signs of a restored or copied store, and act on them.
+
+        Returns the reason to refuse the connection, or "". Raises `PeerError` if the greeting is malformed.
+        """
+        greeting = decode_greeting(encoded)
+        if not 0 <= incarnation <= EPOCH_MASK:
+            raise PeerError(f"member {member} says that its store is in incarnation {incarnation}, which none can be")
+        self._check_clocks()
+        others = any(known.connected for number, known in self._known.items() if number != member)
+        watching_ms = int(self._ports.clock.monotonic_ms() - self._watching_ms)
+        own = Own(
+            self._ports.number, self._incarnations, watching_ms, self._contacts(), others, self._last.age_ms, self._disk
+        )
+        verdict = judge(own, member, incarnation, greeting, self._ports.transport.exchanged(member)[0])
+        if verdict is Verdict.ALIEN:
+            self._ports.count("copies_of_the_cluster_refused")
+            return ALIEN
+        if verdict is Verdict.RESUMED:
+            self._begin_anew(member, greeting.met)
+            return RESUMED
+        self._meet(member, incarnation, greeting.disk)
+        if verdict is Verdict.SET_BACK:
+            self._set_back(member, greeting.met)
+        self._attested[member] = verdict is Verdict.FINE
+        self._look_at_actors()
+        return ""
+
+    def ask(self, member: int, answered: Callable[[bool], None]) -> None:
+        """Check whether the connected `member` still answers, because a second process with its identity has
+        connected."""
+        ask(self._peers, [member], Probe, RIVAL_TIMEOUT_MS, lambda answers: answered(member in answers))
+
+    def on_connected(self, member: int) -> None:
+        known = self._known.get(member)
+        if known is not None and not known.connected:
+            known.connected, known.joined_ms = True, self._ports.clock.monotonic_ms()
+            self._note()
+        self._serve()
+
+    def on_disconnected(self, member: int) -> None:
+        known = self._known.get(member)
+        if known is not None:
+            known.left_ms = self._ports.clock.monotonic_ms()
+            known.lasted_ms = known.lasted_until(known.left_ms)
+            known.connected = False
+
+    # --- inside ---
+
+    def _serve(self) -> None:
+        """Start serving, unless this store is known to have been restored. In that case `voter_recovery` decides
+        when."""
+        if self._rings.doubted:
+            self._view.start_serving()
+
+    def _meet(self, member: int, incarnation: int, disk: int) -> None:
+        known = self._known.get(member)
+        if known is None or known.incarnation != incarnation:
+            if known is not None:
+                self.on_restarted()
+            before = [] if known is None else [former for former in known.incarnations if former != incarnation]
+            known = self._known[member] = _Known([*before, incarnation][-INCARNATIONS_MET_MAX:], disk=disk)
+            self._save()
+        if known.met_ms == NEVER:
+            known.met_ms = known.left_ms = self._ports.clock.monotonic_ms()
+            known.received = self._ports.transport.exchanged(member)[1]
+
+    def _look_at_actors(self) -> None:
+        """Let the store reuse its actor ids if more than half of the other members know of no later incarnation."""
+        others = self._view.other_numbers
+        if 2 * sum(self._attested.get(number, False) for number in others) > len(others):
+            self._storage.epochs.vouch()
+
+    def _look_at_votes(self) -> None:
+        """Let this node vote again if, in two checks in a row, enough members knew of no later incarnation."""
+        if not self._rings.doubted:
+            return
+        voters = self._rings.chain.ring.voters
+        others = [number for number in voters if number != self._ports.number]
+        attesting = [number for number in others if self._attested.get(number, False)]
+        witnesses = 1 + sum(number in self._last.recent for number in attesting)
+        enough = len(attesting) == len(others) or witnesses >= majority(voters)
+        if enough and self._votes_attested:
+            self._rings.trust()
+            return
+        self._votes_attested = enough
+        self._ports.scheduler.call_later(SETTLED_MS, self._look_at_votes)
+
+    def _set_back(self, member: int, met: list[int]) -> None:
+        """Handle proof that this store was restored from an older copy.
+
+        `met` lists the incarnations of this store that `member` remembers.
+        """
+        self._ports.count("former_incarnations_found")
+        log.warning(
+            "%s has been connected with a later state of this store: it was set back to a copy or a snapshot. Nothing"
+            " is lost by that; each key gets a new actor when it is next written",
+            self._peers.names([member])[0],
+        )
+        earlier = [incarnation for incarnation in met if incarnation < self.incarnation]
+        self._incarnations = sorted({*self._incarnations, *earlier})[-INCARNATIONS_MAX:]
+        self._forget(met)
+        self._save()
+
+    def _begin_anew(self, member: int, met: list[int]) -> None:
+        """Start a new incarnation without a restart, because this machine was restored from a snapshot of its
+        memory."""
+        self._ports.count("incarnations_begun_anew")
+        log.warning(
+            "%s remembers more of this process than the process itself: the machine was set back together with its"
+            " memory. The node begins anew, without a restart",
+            self._peers.names([member])[0],
+        )
+        self._forget_times()
+        self._began_ms = self._watching_ms
+        self._incarnations = sorted({*self._incarnations, *met, self._forget(met)})[-INCARNATIONS_MAX:]
+        self._save()
+
+    def _forget(self, met: list[int]) -> int:
+        """Stop trusting this store's Paxos votes, actor ids and data, after a restore. Returns a new incarnation
+        number."""
+        self._attested.clear()
+        self._last.age_ms = -1
+        self._rings.forget()
+        try:
+            self._storage.completions.distrust()
+            if self._ports.options.anti_entropy_interval_ms > 0:
+                self._bootstrap.begin()
+        except StorageError as error:
+            self._on_failure(error)
+        return self._storage.epochs.distrust(max(*self._incarnations, *met))
+
+    def _contacts(self) -> dict[int, Contact]:
+        now_ms = self._ports.clock.monotonic_ms()
+        contacts = {}
+        for member, known in self._known.items():
+            since_ms = last_ms = 0
+            if known.met_ms != NEVER:
+                since_ms = max(1, int(now_ms - known.met_ms))
+                last_ms = 0 if known.connected else int(now_ms - known.left_ms)
+            contacts[member] = Contact(known.incarnation, self._frames(member, known), since_ms, last_ms, known.disk)
+        return contacts
+
+    def _frames(self, member: int, known: _Known) -> int:
+        if known.met_ms == NEVER:
+            return known.frames
+        return known.frames + self._ports.transport.exchanged(member)[1] - known.received
+
+    def _look(self) -> None:
+        """Periodically check whether this process was suspended, and save the record of incarnations if that is due."""
+        self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._look)
+        self._check_clocks()
+        self._looks += 1
+        self._note(always=self._looks % LOOKS_PER_SAVE == 0)
+
+    def _check_clocks(self) -> None:
+        """If this process was suspended or its clock has jumped, forget since when it has been in contact with each
+        peer.
+
+        Otherwise a peer that restarted during the gap would look like a second copy that ran beside the first.
+        """
+        monotonic_ms, wall_ms = self._ports.clock.monotonic_ms(), self._ports.clock.wall_ms()
+        passed_ms, moved_ms = monotonic_ms - self._clocks[0], wall_ms - self._clocks[1]
+        self._clocks = (monotonic_ms, wall_ms)
+        if passed_ms > LOOK_INTERVAL_MS + GAP_MAX_MS or abs(moved_ms - passed_ms) > GAP_MAX_MS:
+            self._forget_times()
+
+    def _forget_times(self) -> None:
+        self._watching_ms = self._ports.clock.monotonic_ms()
+        for member, known in self._known.items():
+            known.frames, known.met_ms = self._frames(member, known), NEVER
+            if known.connected:
+                self._meet(member, known.incarnation, known.disk)
+
+    def _note(self, always: bool = False) -> None:
+        """Save the record if the set of recently connected members has changed, or if `always` is true."""
+        now_ms = self._ports.clock.monotonic_ms()
+        recent = [
+            member
+            for member, known in self._known.items()
+            if known.connected or (known.left_ms != NEVER and now_ms - known.left_ms < RECENT_MS)
+        ]
+        if always or recent != self._recent:
+            self._recent = recent
+            self._save()
+
+    def _save(self) -> None:
+        now_ms = self._ports.clock.monotonic_ms()
+        met = {
+            member: (known.incarnations, self._frames(member, known), known.lasted_until(now_ms), known.disk)
+            for member, known in self._known.items()
+        }
+        stored = _StoredIncarnations(self._incarnations, met, int(now_ms - self._began_ms), self._recent, self._disk)
+        try:
+            self._ports.engine.write([(Space.META, INCARNATIONS_KEY, sealed(msgspec.msgpack.encode(stored)))])
+        except StorageError as error:
+            self._on_failure(error)

@@ -1,0 +1,106 @@
+"""Restricts *newcomers*: connected peers that are not in this node's ring, and claim to belong to a newer one.
+
+A newcomer has proved that it holds the secret that members share. But so could any former member, or anyone who has
+read a member's disk. So a newcomer can read and write nothing until this node's ring contains it. Its requests are
+queued if they name a newer ring, and dropped otherwise.
+
+This node normally learns a newer ring from the Paxos voters of its own ring, since any majority of them includes one
+that knows it. It accepts a ring from a newcomer only if it cannot reach such a majority. The node may then have been
+away so long that only newcomers are left.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from quorate.dynamo.gossip import gossip
+from quorate.dynamo.gossip.messages import Probe, ProbeReply
+from quorate.metadata.paxos import protocol as consensus
+from quorate.metadata.paxos.ledger import Memory
+from quorate.net.messages import PeerMessage
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.common.introductions.messages import Introduction, IntroductionReply
+
+_RING_NEWS: Final = (
+    consensus.Announcement,
+    consensus.Prepare,
+    consensus.Accept,
+    consensus.Refusal,
+    consensus.RecoveryAnswer,
+)
+"""The messages that can carry a ring."""
+_HARMLESS: Final = (
+    consensus.RingAsk,
+    consensus.RecoveryQuestion,
+    gossip.GossipSyn,
+    gossip.GossipDigest,
+    gossip.GossipStates,
+    Probe,
+    ProbeReply,
+    IntroductionReply,
+)
+
+
+class Newcomers(Component):
+    def __init__(self, node: NodeContext, introduce: Callable[[int], None]) -> None:
+        """`introduce(member)` makes this node and a newly admitted peer describe their stores to each other
+        (`node.common.introductions.introductions`)."""
+        super().__init__(node)
+        self._introduce = introduce
+        self._dispatch = node.peers.dispatch
+        self._introductions: dict[int, tuple[PeerMessage, float]] = {}
+        """Each newcomer's latest `Introduction` and its age. It is handled once the newcomer is a member."""
+        node.peers.dispatch.refuses_newcomer = self._refuses
+
+    def on_connected(self, member: int) -> None:
+        view = self._rings.view
+        if member not in view.names and all(gone.number != member for gone in view.ring.departed):
+            self._dispatch.newcomers[member] = True
+
+    def on_disconnected(self, member: int) -> None:
+        self._dispatch.newcomers.pop(member, None)
+        self._introductions.pop(member, None)
+
+    def on_member(self, member: int) -> None:
+        """Lift the restrictions on a connected peer that the ring now contains."""
+        self._dispatch.newcomers.pop(member, None)
+        introduction = self._introductions.pop(member, None)
+        if introduction is not None:
+            self._dispatch.deliver(member, *introduction)
+        self._introduce(member)
+
+    def on_ring(self) -> None:
+        """Lift the restrictions on newcomers that the new ring lists as former members. They may have data to hand
+        over."""
+        for gone in self._rings.view.ring.departed:
+            self._dispatch.newcomers.pop(gone.number, None)
+            self._introductions.pop(gone.number, None)
+
+    def _refuses(self, member: int, message: Any, age_ms: float) -> bool:
+        if isinstance(message, _HARMLESS):
+            return False
+        if not isinstance(message, (Introduction, *_RING_NEWS)):
+            return bool(getattr(message, "ring_version", 0) <= self._rings.view.version)
+        if not self._can_find_out():
+            return False
+        if isinstance(message, Introduction):
+            self._introductions[member] = (message, age_ms)
+            return True
+        self._ports.count("rings_of_newcomers_not_believed")
+        for other in self._rings.view.other_numbers:
+            if self._ports.transport.connected(other):
+                self._rings.ask(other)
+        return True
+
+    def _can_find_out(self) -> bool:
+        """True if a majority of the voters is reachable, so that one of them must know of any newer ring.
+
+        False if this node is the only voter: its store may be an old backup that lacks the newer ring.
+        """
+        chain, connected = self._rings.chain, self._ports.transport.connected
+        voters = chain.ring.voters
+        remembers = chain.memory is Memory.WHOLE and not chain.doubted and not self._rings.view.awaits_members
+        reached = [number for number in voters if (remembers if number == self._ports.number else connected(number))]
+        return len(voters) > 1 and len(reached) >= consensus.majority(voters)

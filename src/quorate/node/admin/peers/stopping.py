@@ -1,0 +1,61 @@
+"""Lets a node that shuts down finish the writes that other nodes have forwarded to it.
+
+A forwarded write without a reply has an unknown outcome, and cannot safely be repeated. So the node first tells its
+peers to use other replicas, and then probes them. Messages arrive in order, so once a peer has answered the probe, all
+requests that it forwarded have arrived too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.gossip.messages import Probe
+from quorate.net.waits import pause, run
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.common.introductions.introductions import Introductions
+from quorate.node.common.introductions.messages import Stopping
+
+PATIENCE_MS: Final = 500
+"""How long a stopping node waits for its peers to answer the probe. It then waits as long again for running
+requests."""
+LOOK_INTERVAL_MS: Final = 2
+AVOIDED_MS: Final = 5_000
+"""A peer that is still connected this long after announcing its stop is used again."""
+
+
+class OrderlyStop(Component):
+    """Announces this node's shutdown to its peers, and avoids peers that announce theirs."""
+
+    def __init__(self, node: NodeContext, introductions: Introductions, has_moves: Callable[[], bool]) -> None:
+        """`has_moves()` returns whether a RENAME or SMOVE still holds a lock on this node."""
+        super().__init__(node)
+        self._has_moves = has_moves
+        self._introductions = introductions
+        node.peers.dispatch.register({Stopping: self._on_stopping})
+
+    def announce(self, done: Callable[[None], None]) -> None:
+        """Tell the peers that this node is stopping, and call `done` when their connections may be closed."""
+        run(self._announce(), done)
+
+    async def _announce(self) -> None:
+        peers, clock = self._peers, self._ports.clock
+        told = [
+            member for member in self._view.other_numbers if peers.usable(member) and peers.send(member, Stopping())
+        ]
+        await answers(peers, told, Probe, PATIENCE_MS)
+        ends_ms = clock.monotonic_ms() + PATIENCE_MS + peers.patience_ms(told)
+        while (self._load.in_flight or self._has_moves()) and clock.monotonic_ms() < ends_ms:
+            await pause(self._ports, LOOK_INTERVAL_MS)
+
+    def _on_stopping(self, member: int, message: Stopping, age_ms: float) -> None:
+        """Send no new requests to `member`, which is shutting down. Replies to earlier requests are still accepted."""
+        if self._peers.connected(member):
+            self._peers.on_disconnected(member, self._ports.clock.monotonic_ms())
+            self._ports.scheduler.call_later(AVOIDED_MS, lambda: self._use_again(member))
+
+    def _use_again(self, member: int) -> None:
+        if self._ports.transport.connected(member) and not self._peers.connected(member):
+            self._introductions.begin(member)

@@ -1,0 +1,189 @@
+"""Tracks candidates: the nodes that are waiting to join the cluster.
+
+A candidate announces itself about once a second to every member that it can reach, so an operator can admit it through
+any of them. A candidate that stops announcing is forgotten. If there are too many, the one with the oldest announcement
+is dropped.
+
+A candidate that has a member's name is assumed to be that member, restarted with an empty disk. It gets the member's
+identity automatically once more than half of the other members have failed to reach the old process. If another host is
+unreachable too, the network may be split, and an operator must decide. If the old and the new process ever both
+connect, the members refuse one of them (`node.admin.peers.known_incarnations`).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError
+from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBER_WEIGHT_MAX, WORKERS_MAX
+from quorate.base.members import Member
+from quorate.base.plain_text import shell_word
+from quorate.metadata.contents import without_secrets
+from quorate.metadata.messages import Candidacy, CandidacyReply
+from quorate.metadata.secrets import id_of_key
+from quorate.metadata.workers import called
+from quorate.net.address import split_address
+from quorate.net.waits import run
+from quorate.node.admin.plans.reachable_members import find_reachable
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.common.ring.obstacles import removal_of
+
+log = logging.getLogger(__name__)
+
+CANDIDATES_MAX: Final = 64
+SILENT_AFTER_MS: Final = 15_000.0
+_ID_DIGITS: Final = 32
+assert WORKERS_MAX <= CANDIDATES_MAX, "all workers of a host can wait to be joined by one plan"
+
+
+class Candidates(Component):
+    def __init__(self, node: NodeContext) -> None:
+        super().__init__(node)
+        self._heard: dict[str, tuple[Candidacy, float]] = {}
+
+    def on_candidacy(self, message: Candidacy, answer: Callable[[CandidacyReply], None]) -> None:
+        """Record a candidate's announcement. Answer with the current ring, and with the reason if it is refused."""
+        members = self._view.ring.members
+        known = any(member.id == message.id for member in members)
+        ring = self._rings.chain.confirmed
+        if not known or message.id != id_of_key(message.key):
+            ring = without_secrets(ring)
+        reply = CandidacyReply(ring, self._fault(message), self._ports.options.grace_ms // 1000)
+        former = next((member for member in members if member.name == message.name), None)
+        if not reply.refused and not known and former is not None and self._view.is_member:
+            run(self._give_back(former, reply), answer)
+            return
+        if not reply.refused and not known:
+            self._note(message)
+        answer(reply)
+
+    def present(self) -> list[tuple[Candidacy, float]]:
+        """Return the latest announcement of each current candidate, with its monotonic time of arrival."""
+        now_ms = self._ports.clock.monotonic_ms()
+        members = {member.id: True for member in self._view.ring.members}
+        self._heard = {
+            id: found for id, found in self._heard.items() if now_ms - found[1] <= SILENT_AFTER_MS and id not in members
+        }
+        return list(self._heard.values())
+
+    def called(self, name: str, if_member: str = "") -> list[Candidacy]:
+        """Return the candidate with this name or id, or all waiting workers of the host with this name.
+
+        Raises `CallerError` if there is none. `if_member` is appended to the error if the node has already joined.
+        """
+        present = [found for found, _ in self.present()]
+        found = called(present, name)
+        for candidate in found:
+            same = sum(other.name == candidate.name for other in found)
+            if same > 1:
+                raise CallerError(f"{same} candidates are called '{candidate.name}': name the one you mean by its id")
+        if not found and called(self._view.ring.members, name):
+            raise CallerError(f"{name} is already a member{if_member}")
+        if not found:
+            known = ", ".join(candidate.name for candidate in present) or "none"
+            raise CallerError(
+                f"no node called '{name}' waits to join (candidates: {known}); start it with "
+                f"`quorate start --name {shell_word(name)} --data DIR --join {self._own_peer_address()}`"
+            )
+        return found
+
+    def in_region(self, region: str) -> list[Candidacy]:
+        """Return the candidates in `region`, in the same order on every member. Raises `CallerError` if none."""
+        present = sorted((found for found, _ in self.present()), key=lambda one: (one.name, one.id))
+        found = [candidate for candidate in present if candidate.region == region]
+        if not found:
+            known = ", ".join(f"{one.name} in {one.region or 'no region'}" for one in present) or "none"
+            raise CallerError(
+                f"no node in region '{region}' waits to join (candidates: {known}). Start it with `quorate start --name"
+                f" NAME --data DIR --region {region} --join {self._own_peer_address()}`"
+            )
+        return found
+
+    def rows(self) -> list[dict[str, Any]]:
+        now_ms = self._ports.clock.monotonic_ms()
+        fields = ("name", "id", "host", "zone", "weight", "peer_address", "client_address")
+        return [
+            {
+                **{field: getattr(found, field) for field in fields},
+                **({"region": found.region} if found.region else {}),
+                "heard_s_ago": round((now_ms - when_ms) / 1000, 1),
+            }
+            for found, when_ms in sorted(self.present(), key=lambda pair: pair[0].name)
+        ]
+
+    async def _give_back(self, former: Member, reply: CandidacyReply) -> CandidacyReply:
+        """Give a node with an empty disk the identity of member `former`, unless the old process may still run."""
+        if not self._view.serves:
+            return replace(reply, waits_for=self._rings.why_not_serving)
+        members = self._view.ring.members
+        present, tried = await find_reachable(self._node, [former.number])
+        others, down = len(self._view.names) - 1, self._peers.unusable()
+        if present:
+            by = ", ".join(self._peers.names(present[former.number]))
+            text = (
+                f"a member called '{former.name}' is running at {former.peer_address} and answered {by} just now."
+                " Start a new node with another --name. To give this one an empty disk, stop it first"
+            )
+            return replace(reply, refused=text)
+        if 2 * tried <= others:
+            text = (
+                f"{tried} of the {others} other members of the cluster can be reached, and it takes more than half"
+                f" of them to confirm that the former {former.name} has stopped. Start the others. If they are lost"
+                f" for good, run {removal_of(self._view, down, may_plan=False)}"
+            )
+            return replace(reply, waits_for=text)
+        if elsewhere := [member for member in members if member.number in down and member.host != former.host]:
+            missing = ", ".join(member.name for member in elsewhere)
+            text = (
+                f"{missing} cannot be reached either, so the network may be split, and {former.name} may still run."
+                f" Start {missing}. If it is lost for good, run"
+                f" {removal_of(self._view, [member.number for member in elsewhere])}"
+            )
+            return replace(reply, waits_for=text)
+        log.info("%s has an empty disk: it gets its identity back, and bootstraps", former.name)
+        return replace(reply, ring=self._rings.chain.confirmed, returns_as=former.id)
+
+    def _note(self, message: Candidacy) -> None:
+        self._heard.pop(message.id, None)
+        if len(self._heard) >= CANDIDATES_MAX and len(self.present()) >= CANDIDATES_MAX:
+            del self._heard[next(iter(self._heard))]
+        # The `pop` above makes this entry go last, so the first entry is always the oldest.
+        self._heard[message.id] = (message, self._ports.clock.monotonic_ms())
+
+    def _own_peer_address(self) -> str:
+        ring = self._view.ring
+        own = [member for member in ring.members if member.number == self._ports.number]
+        return own[0].peer_address if own else "HOST:PEERPORT"
+
+    def _fault(self, message: Candidacy) -> str:
+        """Return the reason why this candidate can never join, or "" if it can."""
+        if any(gone.id == message.id for gone in self._view.ring.departed):
+            return f"{message.name} was removed from this cluster: give it an empty data directory to join anew"
+        return malformed(message)
+
+
+def malformed(message: Candidacy) -> str:
+    """Return the reason why a candidate's description of itself is invalid, or "" if it is valid."""
+    texts = (message.name, message.host, message.zone, message.region, message.software, message.engine)
+    if len(message.id) != _ID_DIGITS or not message.name or max(map(len, texts)) > MEMBER_TEXT_CHARACTERS_MAX:
+        return "what the candidate says about itself is malformed"
+    if not 1 <= message.weight <= MEMBER_WEIGHT_MAX:
+        return f"a weight is from 1 to {MEMBER_WEIGHT_MAX}; the candidate has {message.weight}"
+    for address in (message.peer_address, message.client_address, message.http_address):
+        if len(address) > MEMBER_TEXT_CHARACTERS_MAX:
+            return f"an address of the candidate has more than {MEMBER_TEXT_CHARACTERS_MAX} characters"
+        try:
+            split_address(address)
+        except CallerError as error:
+            return f"an address of the candidate is bad: {error}"
+    return ""
+
+
+def as_member(candidate: Candidacy, number: int) -> Member:
+    """Return the member that `candidate` becomes. It has described every field but the number."""
+    return Member(number, **{name: getattr(candidate, name) for name in Member.__struct_fields__[1:]})

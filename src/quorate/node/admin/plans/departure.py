@@ -1,0 +1,84 @@
+"""Shuts down a node that is no longer in the ring, after it has handed over its data.
+
+The node may hold hints, or records that the new replicas lack, and clients may not know yet that it has left. So it
+keeps running for a while: it delivers its hints and records, forwards requests, and accepts no writes of its own.
+
+The node always waits until its hints are delivered. How long it waits for its records depends on how it left:
+
+- If it took part in the *plan* (the staged ring change) that removed it, the records have been copied. It stops after
+  `STALLED_MS` without progress.
+- If it was removed while unreachable, or left with its whole region, it may hold the only copy. It waits until all
+  records are delivered.
+
+It does not wait for records that may hold half a transaction, which it must keep (`replica.registers.withheld`).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from quorate.base.limits import RING_POLL_INTERVAL_MS
+from quorate.dynamo.ring.transition import Stage, Transition
+from quorate.net.waits import pause, run
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+
+log = logging.getLogger(__name__)
+
+CHECK_INTERVAL_MS: Final = 500.0
+STALLED_MS: Final = 15_000.0
+LINGER_MIN_MS: Final = 2.0 * RING_POLL_INTERVAL_MS
+"""The minimum time to keep running, so that every client has fetched the new ring."""
+
+
+class Departure(Component):
+    """Watches for this node's removal from the ring, and calls `on_departed` when it has nothing left to do."""
+
+    def __init__(self, node: NodeContext, on_departed: Callable[[], None]) -> None:
+        super().__init__(node)
+        self.left: Callable[[], int] = lambda: 0
+        """Returns the number of partitions of which this node still holds records. `Node` sets it."""
+        self._on_departed = on_departed
+        self._leaving = False
+        self._took_part = False
+        """True if this node took part in the plan that removes it, so that its records have been copied."""
+        self.ended = False
+
+    def on_ring(self) -> None:
+        """Begin the departure if the new ring no longer contains this node."""
+        plan, me = self._view.ring.transition, self._ports.number
+        if self._view.is_member:
+            self._took_part = plan is not None and (me in plan.joining or self._is_succeeded(plan))
+        elif not self._leaving and self._view.serves:
+            self._leaving = True
+            run(self._leave())
+        elif not self._leaving:
+            self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self.on_ring)
+
+    def _is_succeeded(self, plan: Transition) -> bool:
+        """True if `plan` removes this node, and has already copied its data to other members of its region."""
+        me = self._ports.number
+        moved = plan.stage == Stage.READ_NEW and me in plan.leaving and me not in plan.stopped
+        return moved and any(member.region == self._view.region for member in plan.after.members)
+
+    async def _leave(self) -> None:
+        version, hints = self._view.version, self._storage.hints
+        log.warning("this node has left the cluster (ring version %d); it hands over its hints and stops", version)
+        began_ms = progressed_ms = self._ports.clock.monotonic_ms()
+        handed_over = 0
+        while True:
+            # Ask for newer rings, because this node is no longer a member and is not told of them.
+            for number in filter(self._peers.connected, self._view.other_numbers):
+                self._rings.ask(number)
+            now_ms, count = self._ports.clock.monotonic_ms(), self._ports.counters.get("strays_handed_over", 0)
+            if count != handed_over or hints.by_replica:
+                handed_over, progressed_ms = count, now_ms
+            given = not self.left() or (self._took_part and now_ms - progressed_ms >= STALLED_MS)
+            is_busy = hints.by_replica or hints.in_memory or self._load.in_flight
+            if given and not is_busy and now_ms - began_ms >= LINGER_MIN_MS:
+                break
+            await pause(self._ports, CHECK_INTERVAL_MS)
+        self.ended = True
+        self._on_departed()

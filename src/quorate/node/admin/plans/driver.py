@@ -1,0 +1,300 @@
+"""Moves a *plan*, a staged change of the ring, through its stages. Every Paxos voter runs a driver, so any may fail.
+
+Twice a second, a voter checks whether gossip suggests that the next stage may begin (`metadata.plans.advance`). It then
+waits in proportion to its position among the voters, so that usually only one proposes; Paxos settles any race. Before
+it proposes, it asks the members directly, because gossip may date from before a node lost its disk. Members also report
+their progress to the first voter, so a plan with little data to move takes only a few round trips.
+
+The driver aborts a plan in two cases:
+
+- A joining node does not connect within a minute. Once the node has connected, only an operator may abort, because
+  writes may then depend on it.
+- A member stays unreachable while a bucket's `conflicts` mode is changing. That change needs all members, and makes
+  writes less available while it lasts.
+
+If members have lost their disks, moving data could expose a half-applied transaction. A member that detects this vetoes
+the next stage (`node.consistent.transactions.emptied_check`).
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError
+from quorate.base.feature_level import GROUPS_LEVEL
+from quorate.base.ranges import COUNT_MAX
+from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.gossip.gossiper import GossipRounds
+from quorate.dynamo.ring.transition import Stage
+from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.messages import StandingAsk, StandingReply
+from quorate.metadata.plans.advance import Waiting, may_advance, readers_away
+from quorate.metadata.plans.succession import advanced, taken_back
+from quorate.net.waits import run
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.common.ring.decisions import RingDecisions
+from quorate.node.common.ring.obstacles import blocked_by
+from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
+
+log = logging.getLogger(__name__)
+
+_COMPLETED: Final = {
+    Stage.CONNECT: "all members are connected, and copying begins",
+    Stage.READ_OLD: "the data is copied, and reads move to the new replicas",
+    Stage.READ_NEW: "the change is complete",
+}
+"""The log's text for the end of each stage."""
+LOOK_INTERVAL_MS: Final = 500.0
+LOOK_SOON_MS: Final = 1.0
+"""The delay between a member's progress report and the next check of the plan. It lets several reports share a
+check."""
+UNASKED: Final = 0
+"""The `id` of a progress report that a member sends without being asked."""
+BARRED: Final = (COUNT_MAX, 0)
+"""A member vetoes the next stage by sending this as `StandingReply.bootstrapped`. It matches no real plan, so it never
+counts as a finished bootstrap."""
+RANK_DELAY_MS: Final = 2_000.0
+STANDING_TIMEOUT_MS: Final = 1_000
+LEAVER_PATIENCE_MS: Final = 60_000.0
+"""How long the last stage waits for an unreachable member that the plan removes."""
+NEWCOMER_PATIENCE_MS: Final = 10_000.0
+"""A joining node that has not connected after this long is reported as missing."""
+CONNECT_TIMEOUT_MS: Final = 60_000.0
+"""A plan is aborted if a joining node has not connected after this long."""
+CONVERSION_PATIENCE_MS: Final = 5_000.0
+"""A change of a bucket's `conflicts` mode is aborted if a member is unreachable for this long."""
+
+
+class PlanDriver(Component):
+    def __init__(
+        self, node: NodeContext, decisions: RingDecisions, gossip: GossipRounds, plan_bootstrap: PlanBootstrap
+    ) -> None:
+        super().__init__(node)
+        self._decisions = decisions
+        self._gossip = gossip
+        self._plan_bootstrap = plan_bootstrap
+        self._emptied = node.storage.emptied
+        self.undrained: Callable[[], list[tuple[int, ...]]] = list
+        """Returns the replica groups that have yet to hand over the keys that the plan takes from them."""
+        self._barring: tuple[int, ...] = ()
+        """The members that vetoed the next stage when this node last asked."""
+        self._may_since_ms: float | None = None
+        """The monotonic time since which gossip has suggested that the next stage may begin, or None if it does not."""
+        self._busy = False
+        self._plan = ""
+        self._plan_since_ms = 0.0
+        self._blocked: list[str] = []
+        self._blocked_since_ms = 0.0
+        """When the list of obstacles, `_blocked`, last changed. Set to infinity after logging it, so that it is logged
+        once."""
+        self._all_usable_ms = 0.0
+        """When a check last found that no unreachable member blocks a change of a bucket's `conflicts` mode. The change
+        is aborted `CONVERSION_PATIENCE_MS` later."""
+        self._soon = False
+        self._reported: dict[int, StandingReply] = {}
+        """The members' latest reports on the current plan."""
+        node.peers.dispatch.register({StandingAsk: self._on_ask, StandingReply: self._on_standing})
+
+    def start(self) -> None:
+        self._tick()
+
+    def on_ring(self) -> None:
+        """Report this node's progress after it has switched to a newer ring, since that ring may begin a new stage."""
+        transition, self._barring = self._view.ring.transition, ()
+        if transition is None or transition.reads_before:
+            self._reported = {}
+        if transition is not None:
+            self.report()
+
+    def on_connected(self) -> None:
+        """Report this node's progress after a member has connected, because the plan may be waiting for that member."""
+        if self._view.ring.transition is not None:
+            self.report()
+
+    def report(self) -> None:
+        """Send this node's progress to the first reachable voter."""
+        first = next((voter for voter in sorted(self._rings.chain.ring.voters) if self._peers.usable(voter)), 0)
+        if first == self._ports.number:
+            self._look_soon()
+        elif first:
+            self._ports.transport.send(first, self._standing(UNASKED))
+
+    def _on_standing(self, member: int, message: StandingReply, age_ms: float) -> None:
+        """Handle an answer to a `StandingAsk`, or a member's own report of its progress."""
+        if message.id != UNASKED:
+            self._peers.dispatch.on_reply(member, message, age_ms)
+        elif member in self._view.names:
+            self._reported[member] = message
+            self._look_soon()
+
+    def obstacles(self) -> list[str]:
+        """Return advice for the operator about the unreachable members that block the current plan."""
+        newcomers_are_late = self._plan_age_ms() >= NEWCOMER_PATIENCE_MS
+        return blocked_by(self._node, self._leavers_away(), newcomers_are_late)
+
+    def _plan_age_ms(self) -> float:
+        """Return how long this node has known of the current plan."""
+        transition, now_ms = self._view.ring.transition, self._ports.clock.monotonic_ms()
+        plan = "" if transition is None else transition.plan
+        if plan != self._plan:
+            self._plan, self._plan_since_ms = plan, now_ms
+        return now_ms - self._plan_since_ms
+
+    def waiting(self) -> Waiting | None:
+        """Return what the next stage of the current plan is waiting for, as far as this node knows, or None."""
+        barred = Waiting("remedy", self._barring, len(self._barring), 0) if self._barring else None
+        return self._judge({}) or barred
+
+    def _on_ask(self, member: int, message: StandingAsk, age_ms: float) -> None:
+        standing = self._standing(message.id)
+        if self._emptied.bars_plan():
+            standing = replace(standing, bootstrapped=BARRED)
+        self._ports.transport.send(member, standing)
+
+    def _standing(self, number: int) -> StandingReply:
+        serves = self._view.serves
+        confirmed = self._rings.chain.confirmed.position if serves else (0, 0)
+        bootstrapped = self._plan_bootstrap.bootstrapped if serves else (0, 0)
+        return StandingReply(number, confirmed, bootstrapped)
+
+    def _judge(self, answers: dict[int, Any]) -> Waiting | None:
+        """Return what the next stage is waiting for, or None. The members' direct `answers` override gossip and
+        reports."""
+        forced = self._rings.chain.confirmed.forced
+        confirmed: dict[int, int] = {}
+        bootstrapped: dict[int, int] = {}
+        for member in self._view.ring.members:
+            number = member.number
+            told = [answers.get(number)]
+            if told[0] is None:
+                told = [self._gossip.facts_of(number), self._reported.get(number)]
+            for standing in told:
+                if standing is not None and standing.confirmed[0] == forced:
+                    confirmed[number] = max(confirmed.get(number, 0), standing.confirmed[1])
+                if standing is not None and standing.bootstrapped[0] == forced:
+                    bootstrapped[number] = max(bootstrapped.get(number, 0), standing.bootstrapped[1])
+        down = self._peers.unusable()
+        joint, quorums = self._view.joint, self._view.quorums
+        waiting = may_advance(joint, confirmed, bootstrapped, quorums, down)
+        if waiting is None and self._view.converting is not None and joint.transition is not None:
+            walking = tuple(number for number in self._view.names if bootstrapped.get(number) != joint.transition.began)
+            if walking:
+                return Waiting("bootstrap", walking, len(walking), self._view.ring.partitions)
+        if waiting is None and joint.transition is not None and joint.transition.stage == Stage.READ_OLD:
+            return readers_away(joint, down, quorums)
+        if not joint.reads_before and self._view.level >= GROUPS_LEVEL and (groups := self.undrained()):
+            voters = tuple(sorted({voter for group in groups for voter in group} - set(self._view.ring.stopped)))
+            return waiting or Waiting("handover", voters, len(voters), 0)
+        return waiting
+
+    def _tick(self) -> None:
+        self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._tick)
+        self._look()
+
+    def _look_soon(self) -> None:
+        if not self._soon:
+            self._soon = True
+            self._ports.scheduler.call_later(LOOK_SOON_MS, self._looked_for)
+
+    def _looked_for(self) -> None:
+        # A busy driver skips the check below. Leave `_soon` set in that case, so that `_rest` repeats the check.
+        self._soon = self._busy
+        self._look()
+
+    def _work(self, step: Coroutine[Any, Any, None]) -> None:
+        self._busy = True
+        run(step, lambda _: self._rest())
+
+    def _rest(self) -> None:
+        """Mark the driver as idle after asking the members or proposing, and schedule any check that it had to skip."""
+        self._busy = False
+        self._may_since_ms = None
+        if self._soon:
+            self._soon = False
+            self._look_soon()
+
+    def _look(self) -> None:
+        age_ms, now_ms = self._plan_age_ms(), self._ports.clock.monotonic_ms()
+        away = self._peers.unusable() if self._view.converting is not None else []
+        if not away:
+            self._all_usable_ms = now_ms
+        voters = sorted(self._rings.chain.ring.voters)
+        may_drive = self._view.serves and self._ports.number in voters
+        if self._view.ring.transition is None or self._busy or not may_drive:
+            self._may_since_ms = None
+            return
+        usable = [member for member in voters if self._peers.usable(member)]
+        rank = usable.index(self._ports.number) if self._ports.number in usable else len(usable)
+        waiting = self._judge({})
+        if waiting is not None:
+            self._may_since_ms = None
+            self._log_obstacles()
+            if waiting.what == "connection" and age_ms >= CONNECT_TIMEOUT_MS + rank * RANK_DELAY_MS:
+                why = f"did not connect within {CONNECT_TIMEOUT_MS / 1000:.0f} s. Start it and run `quorate join` again"
+                self._work(self._take_back(Stage.CONNECT, list(waiting.members), why))
+            elif away and now_ms - self._all_usable_ms >= CONVERSION_PATIENCE_MS + rank * RANK_DELAY_MS:
+                self._work(self._take_back(Stage.READ_OLD, away, "did not answer. Start it and change conflicts again"))
+            return
+        if self._may_since_ms is None:
+            self._may_since_ms = now_ms
+        waited_ms = now_ms - self._may_since_ms
+        if waited_ms < LEAVER_PATIENCE_MS and not self._view.joint.reads_before and self._leavers_away():
+            # Wait for unreachable leaving members before the plan ends and removes them: they may still hold hints.
+            return
+        if waited_ms >= rank * RANK_DELAY_MS:
+            self._work(self._advance())
+
+    def _log_obstacles(self) -> None:
+        """Log the unreachable members that block the plan, once that list has been unchanged for a while."""
+        now_ms = self._ports.clock.monotonic_ms()
+        blocked = self.obstacles() if self._peers.unusable() else []
+        if blocked != self._blocked:
+            self._blocked, self._blocked_since_ms = blocked, now_ms
+        elif now_ms - self._blocked_since_ms >= NEWCOMER_PATIENCE_MS:
+            self._blocked_since_ms = math.inf
+            for obstacle in blocked:
+                log.warning("plan %s waits. %s", self._plan, obstacle)
+
+    async def _take_back(self, stage: Stage, missing: list[int], why: str) -> None:
+        """Abort the plan, because it cannot leave `stage` without the `missing` members."""
+        plan, names = self._plan, ", ".join(self._peers.names(missing))
+        if await self._decisions.decided(lambda present: taken_back(_unmoved(present, plan, stage))) is None:
+            log.warning("plan %s was taken back: %s %s", plan, names, why)
+
+    def _leavers_away(self) -> list[int]:
+        """Return the unreachable members that the current plan removes, except those declared permanently lost."""
+        transition = self._view.ring.transition
+        leaving = [] if transition is None else [one for one in transition.leaving if one not in transition.stopped]
+        return [number for number in leaving if not self._peers.usable(number)]
+
+    async def _advance(self) -> None:
+        """Ask the members directly, and propose the next stage if their answers allow it."""
+        found = await answers(self._peers, self._view.other_numbers, StandingAsk, STANDING_TIMEOUT_MS)
+        transition = self._view.ring.transition
+        barring = [number for number, answer in found.items() if answer.bootstrapped == BARRED]
+        barring += [self._ports.number] * self._emptied.bars_plan()
+        self._barring = tuple(sorted(set(barring) - set(self._view.ring.stopped)))
+        if transition is None or self._barring or self._judge(found) is not None:
+            return
+        plan, stage = transition.plan, transition.stage
+        away = [number for number in transition.leaving if number not in found and number != self._ports.number]
+
+        def advance(present: ClusterMetadata) -> ClusterMetadata:
+            return advanced(_unmoved(present, plan, stage), away, self._ports.clock.wall_ms())
+
+        if await self._decisions.decided(advance) is None:
+            log.info("plan %s: %s", plan, _COMPLETED[stage])
+
+
+def _unmoved(present: ClusterMetadata, plan: str, stage: Stage) -> ClusterMetadata:
+    """Return the metadata `present` unchanged if it still has `plan` at this `stage`. Otherwise raise `CallerError`."""
+    now = present.ring.transition
+    if now is None or (now.plan, now.stage) != (plan, stage):
+        raise CallerError("somebody else has moved the plan on")
+    return present

@@ -1,0 +1,351 @@
+"""The operator's commands for membership: plan, commit, abort and force.
+
+A *plan* is a staged change of the ring, such as a join. The command `plan` only shows what the change would do.
+`commit` computes the plan again on the current ring, and begins it only if it has the id that was shown. The module
+`driver` then moves the plan through its stages. `force` removes lost members without a Paxos majority.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
+from quorate.base.members import Member
+from quorate.base.plain_text import shell_word
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
+from quorate.dynamo.ring.schemes import Quorum
+from quorate.dynamo.ring.transition import StagedRing, side_of
+from quorate.interface.partial_transactions import Survey, refusal, remedied, remedy_warnings
+from quorate.interface.store import NO_REMEDY, Admin, MembershipChange, Remedy
+from quorate.metadata.contents import ClusterMetadata, of_value
+from quorate.metadata.placement.stages import move_member
+from quorate.metadata.plans.losses import displacement_warnings, loss_warnings, losses
+from quorate.metadata.plans.plan import (
+    Plan,
+    plan_join,
+    plan_leave,
+    plan_relocate,
+    plan_rename,
+    plan_replace,
+    plan_weight,
+)
+from quorate.metadata.plans.region_changes import check_kept, check_unnamed, consequences, members_in
+from quorate.metadata.plans.risks import refused_for_good
+from quorate.metadata.plans.succession import forced, plan_with_copies, started, taken_back
+from quorate.metadata.workers import called
+from quorate.net.waits import pause, run
+from quorate.node.admin.plans.candidates import Candidates, as_member
+from quorate.node.admin.plans.progress import Progress
+from quorate.node.admin.plans.reachable_members import find_reachable
+from quorate.node.common.component import Component, Reply, run_command
+from quorate.node.common.context import NodeContext
+from quorate.node.common.ring.decisions import RingDecisions
+from quorate.node.common.ring.obstacles import no_majority, obstructs, removal_of
+from quorate.node.consistent.transactions.trace_survey import TraceSurvey
+
+log = logging.getLogger(__name__)
+
+
+MOVE_RETRY_MS: Final = 5_000.0
+
+
+class Reconfiguration(Component):
+    def __init__(
+        self,
+        node: NodeContext,
+        decisions: RingDecisions,
+        candidates: Candidates,
+        progress: Progress,
+        survey: TraceSurvey,
+    ) -> None:
+        super().__init__(node)
+        self._decisions = decisions
+        self._candidates = candidates
+        self._progress = progress
+        self._survey = survey
+
+    # --- commands ---
+
+    def plan(self, change: MembershipChange, reply: Reply) -> None:
+        """Reply with what `change` would do, and with anything that would block it. Nothing is changed."""
+        run_command(self._preview(change), reply)
+
+    async def _preview(self, change: MembershipChange) -> Admin | Failure:
+        if failure := await no_majority(self._node):
+            return failure
+        survey = await self._survey_for(change)
+        present = self._view.metadata
+        found, buckets = self._plan(present, change)
+        document = self._document(found, buckets)
+        begun = started(present, found, buckets)
+        remedied(begun, change.remedy)
+        document["blocked"] = obstructs(self._view, self._peers, begun, change) + refusal(begun, survey, change.remedy)
+        document["warnings"] += [*self._liveness_warnings(change), *remedy_warnings(change.remedy)]
+        return Admin(document)
+
+    def commit(self, change: MembershipChange, plan_id: str, reply: Reply) -> None:
+        """Begin the plan for `change`, if it still has the id `plan_id`, and reply with its progress."""
+        run_command(self._commit(change, plan_id), reply)
+
+    async def _commit(self, change: MembershipChange, plan_id: str) -> Admin | Failure:
+        if change.stopped and not change.even_if_running:
+            advice = "Stop it first, or leave out --stopped, and it hands over its data"
+            await self._check_stopped(self._members_meant(change), advice)
+        survey = await self._survey_for(change)
+        made: list[tuple[ClusterMetadata, ClusterMetadata]] = []
+
+        def begun(present: ClusterMetadata) -> ClusterMetadata:
+            # Paxos calls this on every attempt. Cache the plan: on a busy machine, computing it can outlast the peers'
+            # timeout.
+            if not made or made[0][0] != present:
+                found, buckets = self._plan(present, change)
+                if found.id != plan_id:
+                    transition = present.ring.transition
+                    if transition is not None and transition.plan == plan_id:
+                        raise CallerError(f"plan {plan_id} has begun already")
+                    raise CallerError("the ring has changed since this plan was made. Make a new plan")
+                made[:] = [(present, _checked(started(present, found, buckets), survey, change.remedy))]
+            return made[0][1]
+
+        return await self._change(begun)
+
+    def abort(self, reply: Reply) -> None:
+        """Abort the current plan, unless reads have already moved to the new replicas."""
+        run(self._change(taken_back), reply)
+
+    def force(self, lost: list[str], reply: Reply, even_if_running: bool = False, remedy: Remedy = NO_REMEDY) -> None:
+        """Remove the `lost` members without a majority. Refuses if any of them answers, unless `even_if_running`."""
+        run_command(self._force(lost, even_if_running, remedy), reply)
+
+    async def _force(self, lost: list[str], even_if_running: bool, remedy: Remedy) -> Admin | Failure:
+        numbers = self._lost_members(lost)
+        if not even_if_running:
+            await self._check_stopped(numbers, "Use `quorate leave`, or stop it first")
+        survey = await self._survey.take(numbers, remedy)
+        after, cost = _forced_with_cost(of_value(self._rings.chain.ring), numbers, remedy)
+        if failure := await self._decisions.force(_checked(after, survey, remedy)):
+            return failure
+        progress = await self._progress.of_plan()
+        return Admin(progress.document | cost) if cost["warnings"] else progress
+
+    def preview_force(self, lost: list[str], reply: Reply, remedy: Remedy = NO_REMEDY) -> None:
+        """Reply with the data that `force` would lose, and with anything that would block it."""
+        run_command(self._preview_force(lost, remedy), reply)
+
+    async def _preview_force(self, lost: list[str], remedy: Remedy) -> Admin:
+        numbers = self._lost_members(lost)
+        after, cost = _forced_with_cost(self._view.metadata, numbers, remedy)
+        remedied(after, remedy)
+        blocked = refusal(after, await self._survey.take(numbers, remedy), remedy)
+        return Admin({**cost, "blocked": blocked} if blocked else cost)
+
+    async def _survey_for(self, change: MembershipChange) -> Survey:
+        change.check()
+        lost = self._members_meant(change) if change.stopped and change.kind in ("leave", "replace") else []
+        return await self._survey.take(lost, change.remedy)
+
+    def _lost_members(self, lost: list[str]) -> list[int]:
+        """Return the member numbers for the names in `lost`. Raises `CallerError` if there are none, or one is this
+        node."""
+        numbers = [number for name in lost for number in self._members_called(name)]
+        if self._ports.number in numbers:
+            raise CallerError("this node is named as lost. Run the command on another node, with --node")
+        if not numbers:
+            raise CallerError("name the members that are lost for good")
+        return numbers
+
+    async def _check_stopped(self, numbers: list[int], advice: str) -> None:
+        """Raise `CallerError`, with `advice`, if some node can reach any of the members `numbers`."""
+        present, _ = await find_reachable(self._node, numbers)
+        if present:
+            listeners = sorted({listener for heard in present.values() for listener in heard})
+            running, by = self._peers.names(list(present)), ", ".join(self._peers.names(listeners))
+            text = f"{', '.join(running)} {'is' if len(running) == 1 else 'are'} running and answered {by} just now"
+            raise CallerError(f"{text}. {advice}. To continue anyway, add --even-if-running")
+
+    async def announce_address(self, own: Member) -> None:
+        """Update this node's addresses in the ring if they have changed, retrying until that is decided."""
+        while self._view.is_member:
+            if not self._view.serves:
+                await pause(self._ports, MOVE_RETRY_MS / 10)
+                continue
+            told = self._view.ring.member(self._ports.number)
+            wanted = replace(
+                told, peer_address=own.peer_address, client_address=own.client_address, http_address=own.http_address
+            )
+            if wanted == told:
+                return
+            failure = await self._decisions.decided(partial(_moved, wanted))
+            if failure is None:
+                log.info("the cluster now uses this node's new address %s", wanted.peer_address)
+                return
+            log.warning("the cluster has not accepted this node's new address yet: %s", failure.message)
+            await pause(self._ports, MOVE_RETRY_MS)
+
+    async def _change(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> Admin | Failure:
+        if not self._view.serves:
+            return Failure("unavailable", self._rings.why_not_serving)
+        failure = await no_majority(self._node) or await self._decisions.decided(change)
+        return failure or await self._progress.of_plan()
+
+    # --- plans ---
+
+    def _plan(self, present: ClusterMetadata, change: MembershipChange) -> tuple[Plan, BucketTable]:
+        """Return the plan for `change`, and the bucket table after it. Raises `CallerError`."""
+        change.check()
+        found, buckets = plan_with_copies(present, lambda used: self._planned(present.ring, change, used))
+        if change.kind == "rename":
+            check_unnamed(change.region or "", buckets)
+            # Refuse the new name if a bucket still lists a lost region of that name: the bucket would be assigned to
+            # the renamed region, which lacks its data.
+            if present.ring.further:
+                check_unnamed(change.by, buckets)
+        else:
+            check_kept(present, found.after, buckets, change.stopped)
+        return found, buckets
+
+    def _planned(self, ring: StagedRing, change: MembershipChange, used: Sequence[Quorum]) -> Plan:
+        if change.kind == "join":
+            return plan_join(ring, self._newcomers_of(change, ring.last_number), used)
+        if change.kind == "rename":
+            return plan_rename(ring, change.region or "", change.by, used)
+        numbers = self._members_meant(change)
+        if change.kind == "leave":
+            return plan_leave(ring, numbers, used, change.stopped)
+        if change.kind == "replace":
+            return plan_replace(ring, numbers, self._newcomers_of(change, ring.last_number), used, change.stopped)
+        if change.kind == "relocate":
+            return plan_relocate(ring, numbers, change.host, change.zone, used)
+        return plan_weight(ring, numbers, change.weight, used)
+
+    def _liveness_warnings(self, change: MembershipChange) -> list[str]:
+        """Return warnings if `change` treats a running member as stopped, or an unreachable one as running."""
+        if change.kind not in ("leave", "replace"):
+            return []
+        numbers = self._members_meant(change)
+        running = [number for number in numbers if self._peers.usable(number)]
+        if change.stopped and running:
+            return [f"{', '.join(self._peers.names(running))}: still running, so --stopped will be refused"]
+        away = [number for number in numbers if number not in running]
+        if change.stopped or not away:
+            return []
+        down = self._peers.unusable()
+        way_out = "add --stopped" if down == sorted(away) else f"run {removal_of(self._view, down)}"
+        them = "them" if len(away) > 1 else "it"
+        return [
+            f"{', '.join(self._peers.names(away))}: not answering, and the plan waits for {them}. If"
+            f" {', '.join(self._peers.names(down))} will not come back, {way_out}"
+        ]
+
+    def _newcomers_of(self, change: MembershipChange, last_number: int) -> list[Member]:
+        """Return the waiting nodes that `change` adds, as members numbered from `last_number` + 1."""
+        if change.kind == "join" and change.region is not None:
+            candidates = self._candidates.in_region(change.region)
+        elif change.kind == "join":
+            candidates = self._candidates.called(change.node)
+        else:
+            leave = f"`quorate leave {shell_word(change.node)}{' --stopped' if change.stopped else ''}`"
+            candidates = self._candidates.called(change.by, f". To remove {change.node}, run {leave}")
+        return [as_member(found, last_number + place) for place, found in enumerate(candidates, start=1)]
+
+    def _members_meant(self, change: MembershipChange) -> list[int]:
+        if change.region is None:
+            return self._members_called(change.node)
+        return [member.number for member in members_in(self._view.ring.members, change.region)]
+
+    def _members_called(self, name: str) -> list[int]:
+        """Return the numbers of the members that `name` stands for: one member, or all workers of a host."""
+        members = self._view.ring.members
+        found = called(members, name)
+        if not found:
+            raise CallerError(f"no member is called '{name}'. Members: {', '.join(one.name for one in members)}")
+        return [member.number for member in found]
+
+    def _document(self, plan: Plan, buckets: BucketTable) -> dict[str, Any]:
+        view = self._view
+        after = {member.number: member for member in plan.after.members}
+        before = {member.number: member for member in view.ring.members}
+        everybody = {**before, **after}
+        names = {number: member.name for number, member in everybody.items()}
+        copies = sum(plan.copied.values())
+        defaults = view.bucket(DEFAULTS)
+        stored = sum(placement.stores for placement in defaults.placements)
+        n_after = buckets.properties(DEFAULTS).n
+        scheme = next(iter(plan.copied), 0)  # The first scheme is that of the defaults.
+        at_risk = losses(view.metadata, side_of(view.ring), plan.stopped)
+        regional = consequences(view.metadata, plan.after, buckets) if before.keys() != after.keys() else []
+        return {
+            "id": plan.id,
+            "kind": plan.kind,
+            "joining": _identities(one for one in plan.after.members if one.number not in before),
+            "leaving": _identities(one for one in view.ring.members if one.number not in after),
+            "ring_version": plan.version,
+            "partitions_moved": len(plan.moves),
+            "fewest_moves": plan.fewest_moves,
+            "copies": copies,
+            "n_before": defaults.n,
+            "n_after": n_after,
+            "bytes": copies * self._ports.engine.data_bytes() // max(1, stored),
+            "flows": [
+                {"from": names[source], "to": names[target], "partitions": count}
+                for (source, target), count in plan.flows().items()
+            ],
+            "members": [
+                {
+                    "name": names[share.number],
+                    "weight": everybody[share.number].weight,
+                    "owns_before": share.owned_before,
+                    "owns_after": share.owned_after,
+                    "copies_before": share.copies.get(scheme, (0, 0))[0],
+                    "copies_after": share.copies.get(scheme, (0, 0))[1],
+                }
+                for share in plan.shares
+            ],
+            "warnings": [*plan.warnings, *loss_warnings(at_risk)],
+            **({"losses": msgspec.to_builtins(at_risk)} if at_risk else {}),
+            **({"consequences": regional} if regional else {}),
+        }
+
+
+def _moved(member: Member, present: ClusterMetadata) -> ClusterMetadata:
+    return replace(present, ring=move_member(present.ring, member))
+
+
+def _checked(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> ClusterMetadata:
+    """Return `begun`, the metadata that starts a plan, with the operator's `remedy` applied (such as deleting buckets).
+
+    Raises `CallerError` if removing lost members could leave transactions half-applied, and `remedy` does not cover
+    that.
+    """
+    if blocked := refusal(begun, survey, remedy):
+        raise CallerError(f"nothing was changed: {blocked[0]}")
+    return remedied(begun, remedy)
+
+
+def _forced_with_cost(
+    present: ClusterMetadata, lost: list[int], remedy: Remedy
+) -> tuple[ClusterMetadata, dict[str, Any]]:
+    """Return the metadata after `quorate force` removes the `lost` members, and a report of the data that this loses.
+
+    Raises `CallerError`.
+    """
+    after, warnings = forced(present, lost)
+    assert after.ring.transition is not None, "a force begins a plan"
+    at_risk = losses(after, after.ring.transition.before, after.ring.stopped)
+    warnings += [*loss_warnings(at_risk), *remedy_warnings(remedy)]
+    warnings += displacement_warnings(after.buckets, after.ring.transition.before, after.ring.transition.after)
+    for risk in refused_for_good(after):
+        bucket = "buckets with the defaults" if risk.bucket is None else risk.bucket
+        warnings.append(f"reads and writes are refused in {bucket}: {risk.text}. {risk.remedy}")
+    return after, {"warnings": warnings, "losses": msgspec.to_builtins(at_risk)}
+
+
+def _identities(members: Iterable[Member]) -> list[dict[str, str]]:
+    return [{"name": member.name, "id": member.id} for member in members]

@@ -1,0 +1,87 @@
+"""Gathers the hot keys, large keys, slow commands and history of all members (`interface.reports.activity`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+import msgspec
+
+from quorate.base.keyspace import bucket_name
+from quorate.dynamo.gossip.answers import answers_with_own, serve
+from quorate.interface.reports.activity import (
+    TOP_MAX,
+    HistoryDocument,
+    HotKey,
+    NodeHistory,
+    SlowEntry,
+    TopDocument,
+    merged_top,
+    text_of,
+)
+from quorate.interface.reports.command_log import CommandLog
+from quorate.net.messages import Status
+from quorate.net.waits import run
+from quorate.node.admin.reports.large_keys import LargeKeys
+from quorate.node.admin.reports.messages import ActivityAsk, ActivityReply
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+
+T = TypeVar("T")
+
+TIMEOUT_MS: Final = 3_000
+
+
+class ActivityReports(Component):
+    """Implements `interface.reports.activity.Activity`. `own_history(since_ms)` gives this node's part of the
+    history."""
+
+    def __init__(self, node: NodeContext, log: CommandLog, own_history: Callable[[int], NodeHistory]) -> None:
+        super().__init__(node)
+        self._log = log
+        self._own_history = own_history
+        self._large_keys = LargeKeys(node)
+        serve(self._peers, ActivityAsk, self._answer)
+
+    def end_period(self) -> None:
+        """End the current sampling period for hot and large keys. Call this every `STEP_MS`."""
+        self._load.traffic.end_period(self._ports.clock.monotonic_ms())
+        run(self._large_keys.check_grown())
+
+    def stop(self) -> None:
+        self._large_keys.stop()
+
+    def top(self, reply: Callable[[TopDocument], None]) -> None:
+        run(self._gather(TopDocument, True, 0), lambda parts: reply(merged_top(*parts)))
+
+    def history(self, since_ms: int, reply: Callable[[HistoryDocument], None]) -> None:
+        now_ms = self._ports.clock.wall_ms()
+        run(self._gather(NodeHistory, False, since_ms), lambda parts: reply(HistoryDocument(now_ms, *parts)))
+
+    async def _gather(self, kind: type[T], top: bool, since_ms: int) -> tuple[dict[str, T], list[str]]:
+        """Ask all members for their part. Returns the parts by node name, and the names of the nodes that sent none."""
+        view, peers = self._view, self._peers
+        asked = [one for one in view.other_numbers if peers.usable(one)]
+
+        replies = await answers_with_own(
+            peers, asked, lambda id: ActivityAsk(id, top, since_ms), TIMEOUT_MS, self._answer
+        )
+        parts = {peers.names([one])[0]: msgspec.json.decode(replies[one].report, type=kind) for one in sorted(replies)}
+        return parts, peers.names([one for one in view.other_numbers if one not in replies])
+
+    async def _answer(self, ask: ActivityAsk) -> ActivityReply:
+        part = await self._own_top() if ask.top else self._own_history(ask.since_ms)
+        return ActivityReply(ask.id, Status.OK, msgspec.json.encode(part))
+
+    async def _own_top(self) -> TopDocument:
+        clock, name = self._ports.clock, self._peers.names([self._ports.number])[0]
+        hot = [
+            HotKey(text_of(bucket_name(bucket)), text_of(key), key, reads, writes)
+            for bucket, key, reads, writes in self._load.traffic.hottest(clock.monotonic_ms())
+        ]
+        slow = [
+            SlowEntry(name, one.unix_ms, one.duration_us / 1000, [text_of(part) for part in one.arguments], one.address)
+            for one in self._log.slowest(clock.wall_ms(), TOP_MAX)
+        ]
+        large = await self._large_keys.largest()
+        return TopDocument(hot, large, slow, self._large_keys.searched)

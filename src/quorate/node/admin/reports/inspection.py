@@ -1,0 +1,330 @@
+"""Answers operators' questions: the state of the cluster, and what each replica holds of one key."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from quorate import __version__
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
+from quorate.dynamo.gossip.answers import Answers, GatherOperation, answers, serve
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.quorum.messages import Read, ReadReply
+from quorate.dynamo.versions.actor import epoch_of, member_of
+from quorate.dynamo.versions.record import TOMBSTONE, Actor, Record, decode_record
+from quorate.interface.store import Admin
+from quorate.metadata.placement.regions import tokens_by_member
+from quorate.metadata.plans.risks import Risk, risks
+from quorate.net.messages import PeerMessage, Status
+from quorate.net.waits import run
+from quorate.node.admin.reports.messages import StatusReply, StatusRequest
+from quorate.node.admin.reports.region_lag import region_lags, regions_document
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.common.ring.obstacles import removal_of
+from quorate.storage.envelope import digest_of
+from quorate.values.elements.elements import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, elements_of_type
+from quorate.values.expiry.key_epochs import key_epoch_of
+from quorate.values.pages.layout import are_paged, paged_in
+
+AWAY_MS: Final = 60_000.0
+"""A member that is unreachable for this long is reported as possibly lost. A restart takes less."""
+EARLIER_NAMES: Final = {"writes_to_fallbacks": "writes_stood_in", "former_incarnations_found": "former_lives_found"}
+"""Maps a counter's name to its name in the first release. Reports include both, for compatibility."""
+ELEMENT_TYPES: Final = {
+    COUNTER: "counter",
+    HASH: "hash",
+    HYPERLOGLOG: "HyperLogLog",
+    LIST: "list",
+    SET: "set",
+    SORTED_SET: "sorted set",
+    STREAM: "stream",
+}
+_STATES: Final = {int(Status.OK): "holds", int(Status.NOT_READY): "being filled"}
+
+
+async def status_reports(peers: Peers, members: Sequence[int], timeout_ms: int) -> dict[int, dict[str, Any]]:
+    """Ask `members` for their reports (`Inspection.report`). Those that do not answer in time are left out."""
+    found = await answers(peers, members, lambda id: StatusRequest(id, timeout_ms), timeout_ms)
+    return {member: msgspec.json.decode(reply.report) for member, reply in found.items()}
+
+
+class Inspection(Component):
+    """Builds the documents behind `quorate status` and `quorate where`."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        anti_entropy: Callable[[], dict[str, Any]],
+        sweep: Callable[[], dict[str, Any]],
+        transfer: Callable[[], dict[str, Any]],
+        out_of_touch: Callable[[], str],
+        lacking: Callable[[], str],
+    ) -> None:
+        super().__init__(node)
+        self._anti_entropy = anti_entropy
+        self._sweep = sweep
+        self._transfer = transfer
+        self._out_of_touch = out_of_touch
+        self._lacking = lacking
+        self.last_backup_s = 0
+        """When the last backup that contains every acknowledged write began, in Unix seconds, or 0. Set by the
+        server."""
+        self.groups: Callable[[], dict[str, Any]] = dict
+        self._started_ms = node.ports.clock.monotonic_ms()
+        self._risks: list[Risk] = []
+        self._risks_of = -1
+        """The ring version for which `_risks` was computed."""
+        serve(node.peers, StatusRequest, self._answer)
+
+    def report(self) -> dict[str, Any]:
+        """This node's report about itself."""
+        now_ms = self._ports.clock.monotonic_ms()
+        state = "fenced" if self._read_only_mode.no_growth else "up" if self._view.is_member else "left"
+        reason = self._read_only_mode.no_growth
+        if state == "up" and not self._view.serves:
+            state, reason = "waiting", self._rings.why_not_serving
+        reason = "; ".join(filter(None, [reason, self._out_of_touch(), self._peers.clocks.notice]))
+        regions = region_lags(self._node)
+        connected = [number for number in self._view.other_numbers if self._ports.transport.connected(number)]
+        return {
+            "name": self._peers.names([self._ports.number])[0],
+            "state": state,
+            "reason": reason,
+            "not_ready_because": self._lacking(),
+            "version": __version__,
+            "feature_level": self._view.metadata.level,
+            "feature_level_max": FEATURE_LEVEL_MAX,
+            "uptime_s": round((now_ms - self._started_ms) / 1000, 1),
+            "ring_version": self._view.version,
+            "in_flight_requests": self._load.in_flight,
+            "requests": self._load.measures.requests(),
+            "latency_ms": {kind: recent.describe(now_ms) for kind, recent in self._load.measures.recent.items()},
+            "disk_free_fraction": self._free_fraction(),
+            "connected_to": self._peers.names(connected),
+            "peers": self._peers_document(),
+            "hints": self.hints(),
+            "partitions_being_filled": len(self._bootstrap.partitions),
+            "filling_waits_for": self._peers.names(self._bootstrap.waits_for()),
+            "awaits_hints_from": self._peers.names(list(self._bootstrap.owing)),
+            "trees": self._storage.trees.report(),
+            "store_damage": self._storage.records.damage.notice,
+            "partial_transactions": self._storage.emptied.notice,
+            **({"emptied_by_ring_version": emptied} if (emptied := self._storage.emptied.version) else {}),
+            "anti_entropy": self._anti_entropy(),
+            "sweep": self._sweep(),
+            "transfer": self._transfer(),
+            "data_bytes": self._ports.engine.data_bytes(),
+            "requests_in_flight_max": self._load.concurrency.limit,
+            "clients_held_bytes": self._load.memory.held_bytes + self._load.memory.reading_bytes,
+            "clients_held_bytes_max": self._load.memory.bytes_max,
+            "background_rate_per_s": round(self._load.background.rate_per_s),
+            "open_intents": sum(one.intent is not None for one in self._storage.registers.open.values()),
+            "groups": self.groups(),
+            "counters": _with_earlier_names(self._ports.counters),
+            **({"regions": regions} if regions else {}),
+            **({"last_backup_s": self.last_backup_s} if self.last_backup_s else {}),
+        }
+
+    def _free_fraction(self) -> float:
+        try:
+            return round(self._ports.engine.free_fraction(), 4)
+        except StorageError:
+            return 0.0
+
+    def hints(self) -> dict[str, Any]:
+        """The hints that this node holds, by the name of the replica that they are for."""
+        by_name = {
+            self._peers.names([replica])[0]: {"hints": count.hints, "bytes": count.size_bytes}
+            for replica, count in sorted(self._storage.hints.by_replica.items())
+        }
+        return {
+            "bytes": self._storage.hints.size_bytes,
+            "bytes_max": self._ports.options.hints_bytes_max,
+            "homes": by_name,
+        }
+
+    def _peers_document(self) -> dict[str, Any]:
+        """The state of each other member according to this node's failure detector, with the reason."""
+        peers = {}
+        for number in self._view.other_numbers:
+            opinion = self._peers.detector.view(number, self._ports.clock.monotonic_ms())
+            peers[self._view.names[number]] = {
+                "state": opinion.state,
+                "reason": opinion.reason,
+                "latency_ms": round(opinion.latency_ms, 3),
+            }
+        return peers
+
+    def status(self, reply: Callable[[Admin], None]) -> None:
+        """Reply with the report of every member, or with the reason why it sent none."""
+        timeout_ms = self._ports.options.request_timeout_ms // 2
+        run(status_reports(self._peers, self._view.other_numbers, timeout_ms), lambda found: reply(self._status(found)))
+
+    def _status(self, reports: dict[int, dict[str, Any]]) -> Admin:
+        ring, tokens = self._view.ring, tokens_by_member(self._view.ring)
+        members = []
+        for member in ring.members:
+            if member.number == self._ports.number:
+                report = self.report()
+            elif member.number in reports:
+                report = reports[member.number]
+            elif self._ports.transport.connected(member.number):
+                report = {"state": "silent", "reason": "connected, but did not answer in time"}
+            else:
+                report = {"state": "unreachable", "reason": "no connection"}
+            members.append({**msgspec.to_builtins(member), "tokens": tokens[member.number], "report": report})
+        regions = regions_document(ring.members, {member["name"]: member["report"] for member in members})
+        document = {
+            "cluster_id": ring.cluster_id,
+            "ring_version": ring.version,
+            "feature_level": self._view.metadata.level,
+            "partitions": ring.partitions,
+            "seen_by": self._peers.names([self._ports.number])[0],
+            "members": members,
+            "warnings": msgspec.to_builtins(self._warnings(members)),
+            "awaited": self._awaited(members),
+            "secret_rotating": len(self._view.metadata.secrets) > 1,
+            **({"regions": regions} if regions else {}),
+        }
+        return Admin(document)
+
+    def _warnings(self, members: list[dict[str, Any]]) -> list[Risk]:
+        """Warnings about what the failure of one host could cost (`metadata.plans.risks`), each with a
+        remedy."""
+        view = self._view
+        if not view.serves:
+            return []  # Give no warnings: a node that is not serving may have an outdated ring.
+        if self._risks_of != view.version:
+            self._risks_of, self._risks = view.version, risks(view.metadata, view.joint)
+        hollow = [member["name"] for member in members if member["report"].get("partitions_being_filled")]
+        if not hollow:
+            return self._risks
+        text = f"the copies on {', '.join(hollow)} are still being made"
+        remedy = "Wait until they are filled; `quorate status` shows how far they are."
+        return [*self._risks, Risk(None, text, remedy)]
+
+    def _awaited(self, members: list[dict[str, Any]]) -> dict[str, Any] | None:
+        """The members that may be lost for good, and the command that removes them, or None. A member is listed if it
+        has long been unreachable, or blocks tombstone removal or a bootstrap."""
+        reports = [member["report"] for member in members]
+        reached = {name: True for report in reports for name in report.get("connected_to", [])}
+        away_since_ms = self._ports.clock.monotonic_ms() - AWAY_MS
+        away = [number for number, since_ms in self._peers.disconnected.items() if since_ms <= away_since_ms]
+        names = {
+            name: True
+            for report in reports
+            for name in [*report.get("sweep", {}).get("waits_for", []), *report.get("filling_waits_for", [])]
+        }
+        names |= {name: True for name in self._peers.names(away) if name not in reached}
+        lost = [member["number"] for member in members if member["name"] in names]
+        # The remedy depends on whether a majority can vote on a ring change. A bootstrapping member does not count,
+        # because it may have lost its disk.
+        voting = [report for report in reports if report["state"] == "up" and not report.get("partitions_being_filled")]
+        majority = 2 * len(voting) > len(members)
+        if not lost or (majority and self._view.ring.transition is not None):
+            return None  # `quorate transfers` already shows what a running membership change waits for.
+        return {
+            "members": [member["name"] for member in members if member["name"] in names],
+            "remedy": f"run {removal_of(self._view, lost, may_plan=majority)}",
+        }
+
+    async def _answer(self, question: StatusRequest) -> StatusReply:
+        return StatusReply(question.id, msgspec.json.encode(self.report()))
+
+    def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin], None]) -> None:
+        """Reply with a key's slot, partition and preference list, and with each replica's record."""
+        partition, placement = self._node.place(self._view.bucket(bucket), bucket, key)
+        stored_key = storage_key(partition, self._view.bucket_epochs.live(bucket), key)
+        members = tuple(dict.fromkeys((*placement.write_replicas, *placement.all_replicas)))
+        region_of = self._view.region_of
+
+        def done(answers: Answers) -> None:
+            replicas = []
+            for number in members:
+                held = self._describe(answers[number]) if number in answers else {"state": "no answer"}
+                region = {"region": region_of[number]} if region_of else {}
+                replicas.append({"node": self._view.names[number], **region, **held})
+            document = {
+                "bucket": bucket.decode(errors="backslashreplace"),
+                "key": key.decode(errors="backslashreplace"),
+                "slot": slot_of_name(canonical_name(bucket, key)),
+                "partition": partition,
+                "preference_list": self._peers.names(list(placement.read_replicas)),
+                "fallbacks": self._peers.names(list(placement.fallbacks)),
+                "replicas": replicas,
+            }
+            reply(Admin(document))
+
+        timeout_ms = self._ports.options.request_timeout_ms // 2
+        others = [number for number in members if number != self._ports.number]
+        timeout_ms += int(self._peers.patience_ms(others))
+        gather = GatherOperation(self._peers, timeout_ms, done)
+        question: PeerMessage = Read(gather.id, timeout_ms, self._view.version, stored_key, True)
+        own = self._ports.number
+        gather.send(dict.fromkeys([*others, own] if placement.stores else others, question))
+        self._storage.tails.when_key_applied(stored_key, lambda _: gather.on_reply(own, self._read_local(stored_key)))
+
+    def _read_local(self, stored_key: bytes) -> ReadReply:
+        try:
+            stored = self._storage.records.read_written(stored_key)
+        except DamagedRecord:
+            return ReadReply(0, Status.DAMAGED)
+        except StorageError:
+            return ReadReply(0, Status.FENCED)
+        may_lack_writes = self._bootstrap.may_lack_writes(stored_key)
+        if stored is None:
+            return ReadReply(0, Status.NOT_READY if may_lack_writes else Status.ABSENT)
+        status = Status.NOT_READY if may_lack_writes else Status.OK
+        return ReadReply(0, status, digest_of(stored_key, stored[2]), stored[2])
+
+    def _describe(self, answer: ReadReply) -> dict[str, Any]:
+        state = _STATES.get(answer.status) or Status(answer.status).name.lower().replace("_", " ")
+        if not answer.body:
+            return {"state": state}
+        record = decode_record(answer.body)
+        return {
+            "state": state,
+            "digest": f"{answer.digest:016x}",
+            "clock": {self._actor_name(actor): counter for actor, counter in record.clock.items()},
+            "siblings": [
+                {
+                    "dot": f"{self._actor_name(sibling.actor)}:{sibling.counter}",
+                    "tombstone": sibling.kind == TOMBSTONE,
+                    "unix_ms": sibling.time >> 16,
+                    "expiry_ms": sibling.expiry_ms,
+                    "content_type": sibling.content_type,
+                    "value_bytes": len(sibling.value),
+                }
+                for sibling in record.siblings
+            ],
+            "cells": _describe_elements(record),
+        }
+
+    def _actor_name(self, actor: Actor) -> str:
+        number = member_of(actor)
+        return f"{self._view.names.get(number, f'#{number}')}@{epoch_of(actor):x}"
+
+
+def _describe_elements(record: Record) -> list[dict[str, Any]]:
+    """For each data type in the record, the number of elements, the time of the latest write, and the expiry. A counter
+    has one element for each node that has incremented it."""
+    return [
+        {
+            "type": name,
+            "count": paged_in(found[0]).count if are_paged(found) else len(found),
+            "unix_ms": max([element.time for element in found]) >> 16,
+            "expiry_ms": key_epoch_of(record, 0).expiry_ms,
+        }
+        for kind, name in ELEMENT_TYPES.items()
+        if (found := elements_of_type(record.elements, kind))
+    ]
+
+
+def _with_earlier_names(counters: dict[str, int]) -> dict[str, int]:
+    earlier = {EARLIER_NAMES[name]: count for name, count in counters.items() if name in EARLIER_NAMES}
+    return dict(sorted((counters | earlier).items()))

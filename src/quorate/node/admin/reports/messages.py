@@ -1,0 +1,104 @@
+"""The messages that collect reports from all members."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from msgspec import Meta
+
+from quorate.base.limits import (
+    MIB,
+)
+from quorate.base.ranges import (
+    Bucket,
+    BucketOrAll,
+    Count,
+    KeyBegin,
+    Numbers,
+    WaitMs,
+)
+from quorate.interface.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX
+from quorate.net.messages import PeerMessage, PeerReply
+
+REPORT_BYTES_MAX: Final = 16 * MIB
+"""The size limit of a node's report about itself, which may have a row for each partition."""
+
+
+class StatusReply(PeerMessage, frozen=True, tag=13):
+    """A node's report about itself (`Inspection.report`), as JSON."""
+
+    id: Count
+    report: Annotated[bytes, Meta(max_length=REPORT_BYTES_MAX)]
+
+
+class StatusRequest(PeerMessage, frozen=True, tag=12):
+    id: Count
+    remaining_ms: WaitMs
+
+    replies = (StatusReply,)
+
+
+class CensusReply(PeerReply, frozen=True, tag=113):
+    sizes: Annotated[list[tuple[Bucket, Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)]
+    """The figures of each bucket, as (stored name, keys, bytes). See `base.keyspace.stored_bucket`."""
+    upto: BucketOrAll
+    """The stored name of the last bucket that this reply covers. Empty if no further buckets follow."""
+    ttls: Annotated[list[tuple[Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)] = []
+    """For each entry of `sizes`, the number of keys with a TTL, and their mean remaining milliseconds."""
+
+
+class CensusAsk(PeerMessage, frozen=True, tag=112):
+    """Asks a member to estimate bucket sizes. Each partition is counted once, by the first of its replicas that is in
+    `members`."""
+
+    id: Count
+    members: Numbers
+    bucket: BucketOrAll
+    after: BucketOrAll
+    """The stored name of the bucket after which to begin, in the order of storage keys; empty for the first page."""
+    limit: Annotated[int, Meta(ge=1, le=BUCKETS_PER_PAGE_MAX)]
+
+    replies = (CensusReply,)
+
+
+class ActivityReply(PeerReply, frozen=True, tag=141):
+    report: Annotated[bytes, Meta(max_length=REPORT_BYTES_MAX)]
+    """The requested document, as JSON."""
+
+
+class ActivityAsk(PeerMessage, frozen=True, tag=140):
+    """Asks a member for its part of a `TopDocument` if `top` is set, and otherwise for its `NodeHistory`."""
+
+    id: Count
+    top: bool
+    since_ms: Count
+
+    replies = (ActivityReply,)
+
+
+class CountReply(PeerReply, frozen=True, tag=115):
+    counts: Annotated[list[tuple[Bucket, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)]
+    """The number of live keys in each bucket, by its stored name (`base.keyspace.stored_bucket`)."""
+    next_key: KeyBegin
+    """The storage key at which the next request continues; empty at the end."""
+    fingerprint: Count
+    """The sum of the hashes of the counted `conflicts=none` keys. Equal sums show that two replicas counted the same
+    keys."""
+
+
+class CountAsk(PeerMessage, frozen=True, tag=114):
+    """Asks a member to count live keys exactly. Each partition is counted by the one replica among `members` that is
+    nearest to the sender."""
+
+    id: Count
+    ring_version: Count
+    members: Numbers
+    """The members that take part. The first is the one that asks."""
+    bucket: BucketOrAll
+    start: KeyBegin
+    """The storage key at which to begin; empty for the first page."""
+    rank: Count
+    """Which replica counts each partition: 0 is the nearest to the sender, 1 the next, and so on. Ranks above 0 recount
+    only the `conflicts=none` keys, as a check."""
+
+    replies = (CountReply,)

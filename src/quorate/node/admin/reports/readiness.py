@@ -1,0 +1,84 @@
+"""Decides whether clients should use this node. Load balancers and rolling restarts wait for it to be *ready*.
+
+A node is not ready if it cannot serve, or if it lacks writes. But after a power failure all nodes may lack some, and a
+cluster without a ready node serves no clients. So missing writes make a node unready only while at least half of the
+other nodes are up to date.
+
+A full disk does not make a node unready: such a node serves reads and forwards writes, and a cluster's disks fill up
+together. Nor do suspicions of the failure detector, because under overload they come and go everywhere.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from quorate.dynamo.gossip.gossip import MemberFacts
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+
+PATIENCE_MS: Final = 5_000.0
+"""How long after its start, or its first link, a node waits for members that may have hints for it."""
+
+
+class Readiness(Component):
+    def __init__(self, node: NodeContext, facts_of: Callable[[int], MemberFacts | None]) -> None:
+        super().__init__(node)
+        self._facts_of = facts_of
+        self._awaited = dict.fromkeys(node.view.other_numbers, True)
+        """Members that have not connected since this node has started, or was cut off."""
+        self._began_ms = node.ports.clock.monotonic_ms()
+
+    def on_introduced(self, member: int) -> None:
+        """Record that `member` has connected, and has reported whether it has hints for this node."""
+        if not any(self._peers.connected(other) for other in self._view.other_numbers if other != member):
+            # This node was alone. Its other links will probably return in a moment too.
+            self._awaited = dict.fromkeys(self._view.other_numbers, True)
+            self._began_ms = self._ports.clock.monotonic_ms()
+        self._awaited.pop(member, None)
+
+    def lacking(self) -> str:
+        """The reason why clients should use another node; empty if this one is ready."""
+        if self._read_only_mode.broken:
+            return f"this node is in read-only mode: {self._read_only_mode.broken}"
+        if not self._view.serves:
+            return self._rings.why_not_serving
+        if not self._view.is_member:
+            return "this node has left the cluster"
+        if self._is_cut_off():
+            return f"too few replicas can be reached. Not connected: {self._names(self._peers.disconnected)}"
+        if self._awaited and self._ports.clock.monotonic_ms() - self._began_ms < PATIENCE_MS:
+            awaited = self._names(self._awaited)
+            return f"this node has just connected, and waits a moment for {awaited}, which may have writes for it"
+        if not self._bootstrap.lacks_writes() or not self._may_step_aside():
+            return ""
+        if self._bootstrap.partitions:
+            return f"{len(self._bootstrap.partitions)} partitions are being filled from the other replicas"
+        return f"{self._names(self._bootstrap.owing)} still delivers writes that this node has missed"
+
+    def _is_cut_off(self) -> bool:
+        """True if, in every partition that this node coordinates, too few replicas are connected for a read with the
+        default r. With `placement=together`, the one set of replicas counts even if this node is none of them."""
+        if not self._peers.disconnected:
+            return False
+        bucket, connected = self._view.bucket(DEFAULTS), self._peers.connected
+        cut_off = False
+        for placement in bucket.placements:
+            if placement.coordinates or bucket.properties.placement:
+                if placement.coordinates + sum(map(connected, placement.other_read_replicas)) >= bucket.r:
+                    return False
+                cut_off = True
+        return cut_off
+
+    def _may_step_aside(self) -> bool:
+        """True if enough other nodes can take over this node's clients: at least half are connected and, according to
+        gossip, lack no writes."""
+        whole = 0
+        for number in self._view.other_numbers:
+            facts = self._facts_of(number)
+            whole += self._peers.connected(number) and not (facts is not None and facts.lacks_writes)
+        return whole > 0 and 2 * whole >= len(self._view.other_numbers)
+
+    def _names(self, numbers: Iterable[int]) -> str:
+        return ", ".join(self._peers.names(sorted(numbers)))

@@ -1,0 +1,70 @@
+"""Reports how far other regions are behind this one.
+
+Each node reports how long its writes take to reach each other region, and the hints that it holds for nodes there. The
+delay is the time until a region confirms a write, minus the confirmation's way back (half the shortest round trip).
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from quorate.base.members import Member
+from quorate.metadata.placement.regions import members_by_region
+from quorate.node.common.context import NodeContext
+
+Document = dict[str, Any]
+
+
+def region_lags(node: NodeContext) -> dict[str, Document]:
+    """The lag of each other region: `delay_ms` for a write to reach it (null if unknown), the number of `hints` that
+    this node holds for it, and the age of the oldest in `hints_s`."""
+    return {region: _lag_of(node, region) for region in node.view.regions if region != node.view.region}
+
+
+def _lag_of(node: NodeContext, region: str) -> Document:
+    members = [number for number, name in node.view.region_of.items() if name == region]
+    confirmed_ms, hints = node.cross_region.delays_ms, node.storage.hints.by_replica
+    measured = [number for number in members if number in confirmed_ms and node.peers.usable(number)]
+    delays = [max(0.0, confirmed_ms[number] - node.peers.detector.distance_ms(number) / 2) for number in measured]
+    kept = [hints[number] for number in members if number in hints]
+    now_ms = node.ports.clock.monotonic_ms()
+    return {
+        "delay_ms": _median(delays),
+        "hints": sum(count.hints for count in kept),
+        "hints_s": round((now_ms - min(count.since_ms for count in kept)) / 1000, 1) if kept else 0.0,
+    }
+
+
+def _median(delays_ms: list[float]) -> float | None:
+    return round(sorted(delays_ms)[len(delays_ms) // 2], 1) if delays_ms else None
+
+
+def regions_document(members: list[Member], reports: dict[str, Document]) -> list[Document]:
+    """Summarise the members' reports by region: nodes, nodes that are up, and lag. Empty if there is one region."""
+    regions = members_by_region(members)
+    if len(regions) == 1:
+        return []
+    return [
+        {
+            "region": region,
+            "nodes": len(found),
+            "up": sum(reports[member.name]["state"] == "up" for member in found),
+            "behind": {
+                other: _together([reports[member.name].get("regions", {}).get(region) for member in senders])
+                for other, senders in regions.items()
+                if other != region
+            },
+        }
+        for region, found in regions.items()
+    ]
+
+
+def _together(found: list[Document | None]) -> Document:
+    """Combine what the nodes of one region report about another region."""
+    told = [each for each in found if each is not None]
+    delays = [each["delay_ms"] for each in told if each["delay_ms"] is not None]
+    return {
+        "delay_ms": _median(delays),
+        "hints": sum(each["hints"] for each in told),
+        "hints_s": max([each["hints_s"] for each in told], default=0.0),
+    }

@@ -1,0 +1,160 @@
+"""Estimates how likely a read is to be stale, by Monte Carlo simulation (`trials`) of this node's measured latencies.
+
+One computation runs at a time, in slices of about a millisecond, and its result is reused for `STALENESS_KEPT_MS`.
+Round trips to peers do not show how long the coordinator's local write takes, so this module times a few local commits.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import check_bucket_name
+from quorate.base.limits import (
+    STALENESS_COMMITS,
+    STALENESS_GROUPS_MAX,
+    STALENESS_KEPT_MS,
+    STALENESS_SAMPLES_MIN,
+    STALENESS_SLICE_PAUSE_MS,
+    STALENESS_SLICE_REPLICAS,
+    STALENESS_TRIALS,
+    STALENESS_WAITING_MAX,
+)
+from quorate.dynamo.ring.view import BucketView
+from quorate.interface.store import Admin
+from quorate.net.waits import pause, run
+from quorate.node.admin.reports.region_lag import region_lags
+from quorate.node.admin.reports.staleness.figures import configurations, links_of, resolution
+from quorate.node.admin.reports.staleness.trials import TIMES_MS, Trials
+from quorate.node.common.component import Component, Reply
+from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.one_way_latencies import Measured
+
+_Kind = tuple[int, bool]
+"""(n, whether writes are fsynced) of a bucket. Buckets with the same pair share one simulation."""
+
+
+class _Computed(NamedTuple):
+    at_ms: float
+    measured: Measured
+    trials: Trials
+
+
+class Staleness(Component):
+    """Implements `interface.store.Store.staleness`."""
+
+    def __init__(self, node: NodeContext) -> None:
+        super().__init__(node)
+        self._kept: dict[_Kind, _Computed] = {}
+        self._waiting: list[tuple[bytes, Reply]] = []
+        self._running = False
+
+    def ask(self, bucket: bytes, reply: Reply) -> None:
+        """Reply with the staleness estimate for `bucket`. An empty name selects the default bucket settings."""
+        try:
+            if bucket:
+                check_bucket_name(bucket)
+        except CallerError as error:
+            reply(Failure("caller", str(error)))
+            return
+        if len(self._waiting) >= STALENESS_WAITING_MAX:
+            text = "too many questions about staleness wait already"
+            reply(Failure("overloaded", text, retry_after_ms=STALENESS_KEPT_MS))
+            return
+        self._waiting.append((bucket, reply))
+        if not self._running:
+            self._running = True
+            run(self._work())
+
+    async def _work(self) -> None:
+        while self._waiting:
+            bucket, reply = self._waiting.pop(0)
+            reply(await self._answer(bucket))
+        self._running = False
+
+    async def _answer(self, bucket: bytes) -> Admin | Failure:
+        view = self._view.bucket(bucket)
+        kind = (view.properties.n, view.synced)
+        now_ms = self._ports.clock.monotonic_ms()
+        self._kept = {known: found for known, found in self._kept.items() if now_ms - found.at_ms < STALENESS_KEPT_MS}
+        if kind not in self._kept:
+            reason = await self._compute(view, kind)
+            if reason:
+                measured = self._peers.latencies.measured(now_ms, ())
+                return Admin({**self._head(bucket, view, measured), "ready": False, "reason": reason})
+            now_ms = self._ports.clock.monotonic_ms()
+        found = self._kept[kind]
+        trials = found.trials
+        document = {
+            **self._head(bucket, view, found.measured),
+            "ready": True,
+            "reason": "",
+            "replicas": trials.replicas,
+            "computed_s_ago": round((now_ms - found.at_ms) / 1000, 1),
+            "trials": trials.done,
+            "resolution": resolution(trials, found.measured.write_count),
+            "times_ms": list(TIMES_MS),
+            "configurations": configurations(trials, view.r, view.w),
+        }
+        return Admin(document)
+
+    def _head(self, bucket: bytes, view: BucketView, measured: Measured) -> dict[str, Any]:
+        regions = region_lags(self._node)
+        return {
+            "bucket": bucket.decode(errors="backslashreplace") if bucket else None,
+            "seen_by": self._peers.names([self._ports.number])[0],
+            "n": view.properties.n,
+            "r": view.r,
+            "w": view.w,
+            "measured": {
+                "writes": measured.write_count,
+                "reads": measured.read_count,
+                "needed": STALENESS_SAMPLES_MIN,
+                "window_s": round(measured.window_ms / 1000, 1),
+            },
+            **({"region": self._view.region, "regions": regions} if regions else {}),
+        }
+
+    async def _compute(self, view: BucketView, kind: _Kind) -> str:
+        """Run the trials for buckets of this `kind`, and cache the result. Returns an empty string on success, and
+        otherwise the reason why there is no estimate."""
+        groups = self._groups(view)
+        if not groups:
+            return "this node is a replica of no key of such a bucket; ask another node"
+        peers = sorted({peer for group in groups for peer in group})
+        measured = self._peers.latencies.measured(self._ports.clock.monotonic_ms(), peers)
+        if groups[0] and measured.write_count < STALENESS_SAMPLES_MIN:
+            return f"not enough measurements yet ({measured.write_count} of {STALENESS_SAMPLES_MIN})"
+        commits = await self._time_commits(view.synced)
+        if not commits:
+            return f"this node takes no writes: {self._read_only_mode.reason}"
+        links = links_of(measured, peers)
+        linked = [[links[peer] for peer in group] for group in groups]
+        trials = Trials(lambda chance: commits[int(chance * len(commits))], linked, self._ports.rng.random)
+        slice_trials = max(1, STALENESS_SLICE_REPLICAS // trials.replicas)
+        while trials.done < STALENESS_TRIALS:
+            trials.run(min(slice_trials, STALENESS_TRIALS - trials.done))
+            await pause(self._ports, STALENESS_SLICE_PAUSE_MS)
+        self._kept[kind] = _Computed(self._ports.clock.monotonic_ms(), measured, trials)
+        return ""
+
+    def _groups(self, view: BucketView) -> list[tuple[int, ...]]:
+        """Sample the partitions that this node coordinates, evenly, and return the other replicas of each."""
+        own = [placement.other_read_replicas for placement in view.placements if placement.coordinates]
+        if not own:
+            return []
+        most = max(len(others) for others in own)
+        whole = [others for others in own if len(others) == most]
+        return whole[:: -(-len(whole) // STALENESS_GROUPS_MAX)]
+
+    async def _time_commits(self, synced: bool) -> list[float]:
+        """The durations of a few local commits, in milliseconds. Empty if this node cannot commit."""
+        found = []
+        for _ in range(STALENESS_COMMITS):
+            began_ms = self._ports.clock.monotonic_ms()
+            if not await self._storage.commits.committed(synced):
+                return []
+            found.append(self._ports.clock.monotonic_ms() - began_ms)
+            await pause(self._ports, STALENESS_SLICE_PAUSE_MS)
+        return found

@@ -1,0 +1,36 @@
+"""Adds, changes and deletes users. They are stored with the ring, so each change is a ring version decided by Paxos.
+
+The reply is sent when all reachable members use the new ring, so a deleted user can no longer log in to any of them. A
+member that is cut off learns of the change when it reconnects.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from msgspec.structs import replace
+
+from quorate.base.failure import Failure
+from quorate.interface.store import Admin
+from quorate.metadata.users import PasswordHash, User, UserChange, changed_users, users_document, without_user
+from quorate.net.waits import run
+from quorate.node.common.component import Reply
+from quorate.node.common.context import NodeContext
+from quorate.node.common.ring.decisions import RingDecisions
+
+
+class UserChanges:
+    def __init__(self, node: NodeContext, decisions: RingDecisions) -> None:
+        self._view = node.view
+        self._decisions = decisions
+
+    def set(self, name: str, change: UserChange, password: PasswordHash | None, reply: Reply) -> None:
+        """Add the user `name`, or apply `change` to that user. A `password` is added beside the user's existing one."""
+        run(self._apply(lambda users: changed_users(users, name, change, password)), reply)
+
+    def delete(self, name: str, reply: Reply) -> None:
+        run(self._apply(lambda users: without_user(users, name)), reply)
+
+    async def _apply(self, change: Callable[[Mapping[str, User]], dict[str, User]]) -> Admin | Failure:
+        failure = await self._decisions.apply(lambda old: replace(old.next_version(), users=change(old.users)))
+        return failure or Admin(users_document(self._view.metadata.users))

@@ -1,0 +1,192 @@
+"""Changes a key's TTL: read R replicas, change the expiry in the merged record, and write that to W replicas.
+
+This creates no version, so a put between the read and the write survives on every replica. It needs no actor either, so
+any node in one of the key's regions can do it. The node holds the key's *lease*, a timed lock, so that a concurrent
+RENAME or other move of the key either copies the new TTL or has finished.
+
+A counter or collection (a key with *elements*) instead gets its TTL through a write at its coordinator.
+
+Rejected: putting the value again with another expiry, which overwrites concurrent puts; letting each replica apply the
+change, because a lagging replica would apply it to another value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import storage_key
+from quorate.base.steps import Wait, run
+from quorate.dynamo.quorum.get_operation import GetOperation
+from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
+from quorate.dynamo.quorum.put_plan import plan_put, plan_record
+from quorate.dynamo.requests import GetResult, PutReply, PutResult
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.interface.store import ExpiryRequest, ExpiryResult
+from quorate.net.messages import NO_PREVIOUS
+from quorate.node.available.expiry.forward import ExpiryForward
+from quorate.node.available.leases.quorum_lease import OVERTAKEN, Grantor, QuorumLease
+from quorate.node.available.plain.put import ExtendedPut, lacks_replica
+from quorate.node.common.context import NodeContext
+from quorate.replica.lease_table import EXPIRE
+from quorate.values.elements.changes import GET_AND_EXPIRE, IF_KEY_PRESENT, SWAP_EXPIRY, Change
+from quorate.values.elements.elements import EXPIRY, has_names
+from quorate.values.expiry.strings import change_expiry
+from quorate.values.requests import PutRequest
+from quorate.values.versions.contexts import context_of
+from quorate.values.versions.losers import without_losers
+
+ExpiryReply = Callable[[ExpiryResult | Failure], None]
+
+TOO_LATE: Final = "the ring changed while the TTL was being changed, and no time was left to begin again"
+
+
+class ExpiryOperation:
+    """One change of a TTL. Its read and its write are separate requests that share the timeout."""
+
+    def __init__(
+        self, node: NodeContext, grantor: Grantor, request: ExpiryRequest, timeout_ms: int, reply: ExpiryReply
+    ) -> None:
+        self._node = node
+        self._grantor = grantor
+        self._request = request
+        self._ends_ms = node.ports.clock.monotonic_ms() + timeout_ms
+        self._reply = reply
+
+    def start(self) -> None:
+        run(self._run(), self._reply)
+
+    async def _run(self) -> ExpiryResult | Failure:
+        node, request = self._node, self._request
+        while True:
+            partition, placement = node.place(node.view.bucket(request.bucket), request.bucket, request.key)
+            key = storage_key(partition, request.bucket, request.key)
+            if node.view.is_retired(key):
+                return await self._route_again()
+            if not node.view.is_near(placement.read_replicas[0]):
+                forward = ExpiryForward(node, request, placement.read_replicas, self._left_ms())
+                return await Wait[ExpiryResult | Failure](forward.start)
+            lease = QuorumLease(self._grantor, key, EXPIRE)
+            await lease.acquired(self._left_ms())
+            result = node.load.put_failed(lease.refusal) if lease.refusal else await self._attempt(key, lease)
+            lease.release()
+            if result is not None:
+                return result
+            if self._left_ms() <= 1:
+                return node.load.put_failed(Failure("unavailable", TOO_LATE))
+
+    def _route_again(self) -> Wait[ExpiryResult | Failure]:
+        """Hand the request back to the router, because its bucket was deleted or has changed to `conflicts=none`."""
+        return Wait(partial(self._node.change_expiry, replace(self._request, timeout_ms=self._left_ms())))
+
+    async def _attempt(self, key: bytes, lease: QuorumLease) -> ExpiryResult | Failure | None:
+        """Read the key and change its TTL. Returns None if the ring has changed during the read."""
+        node, bucket = self._node, self._node.view.bucket_of(key)
+        if bucket.serialised or node.view.is_retired(key):
+            lease.release()
+            return await self._route_again()
+        get = self._new_get(key, bucket, lease)
+        read: GetResult | Failure = await Wait(get.start)
+        if isinstance(read, Failure):
+            return read
+        if not read.found:
+            return ExpiryResult([])
+        if self._request.strings_only and read.collection is not None:
+            return ExpiryResult([], read.collection)
+        if not get.merged or node.view.version != get.version:
+            return None
+        record, found = decode_record(get.merged), ExpiryResult(read.siblings, read.collection)
+        if all(one in get.tally.incomplete for one in get.tally.answers) and self._needs_replica(record):
+            return lacks_replica(node, get.placement)
+        if has_names(record.elements):
+            lease.release()  # The key's coordinator takes its own lease for this write.
+            return await self._change_elements(found)
+        changed = change_expiry(record, self._request.expiry_ms, node.ports.clock.wall_ms(), bucket.ttl_ms > 0)
+        if changed is record:
+            return found
+        written: PutResult | Failure = await Wait(partial(self._write, bucket, get.placement, key, changed))
+        if isinstance(written, Failure):
+            return written
+        return found if await lease.ended(self._left_ms()) else OVERTAKEN
+
+    def _new_get(self, key: bytes, bucket: BucketView, lease: QuorumLease) -> GetOperation:
+        placement, r = bucket.placement_of(key), bucket.properties.r_before_write
+        # If this node is not a replica, its own answer comes only from hints. Require one more answer, unless it stands
+        # in for an unreachable replica.
+        r += not (placement.coordinates or _stands_in(self._node, bucket, placement, r))
+        if lease.agreed_digest(r) != NO_PREVIOUS:
+            r = 1
+        get = self._node.new_get(bucket, placement, key, r, self._left_ms())
+        get.tally.needed_for_absence = min(r, bucket.properties.r_before_write)
+        return get
+
+    def _needs_replica(self, record: Record) -> bool:
+        """True if the change deletes the key, or lets a string expire, which could uncover an older one."""
+        expiry_ms = self._request.expiry_ms
+        return expiry_ms > 0 and (not has_names(record.elements) or expiry_ms <= self._node.ports.clock.wall_ms())
+
+    async def _change_elements(self, found: ExpiryResult) -> ExpiryResult | Failure:
+        """Change the TTL of a key with elements, through a write of the element `EXPIRY`."""
+        request = self._request
+        action = GET_AND_EXPIRE if request.strings_only else SWAP_EXPIRY
+        change = Change(action, EXPIRY, request.expiry_ms, IF_KEY_PRESENT)
+        put = PutRequest(request.bucket, request.key, changes=(change,), timeout_ms=self._left_ms())
+        result: PutResult | Failure = await Wait(partial(self._node.put, put))
+        if isinstance(result, Failure):
+            return result
+        is_gone = result.outcomes == (None,)
+        return ExpiryResult([]) if is_gone else _as_found(found, result)
+
+    def _write(self, bucket: BucketView, placement: Placement, key: bytes, record: Record, reply: PutReply) -> None:
+        node, body = self._node, encode_record(record)
+        may_store = not node.read_only_mode.reason and int.from_bytes(key[:2], "big") not in node.bootstrap.held_back
+        kept = may_store and placement.stores
+        as_hint = may_store and not kept and _stands_in(node, bucket, placement, bucket.w)
+        strict = bucket.is_strict(placement)
+        plan = plan_put(node.peers, placement, strict) if as_hint else plan_record(node.peers, placement, strict, kept)
+        lacking = plan.lacks(bucket.needed(bucket.w, placement))
+        if lacking > 0:
+            message = f"a change of the TTL needs {bucket.w} nodes and {bucket.w - lacking} can be reached"
+            reply(node.load.put_failed(node.peers.failure("unavailable", message, plan.unusable)))
+            return
+        result = PutResult(context_of(record), len(without_losers(record.siblings)))
+        new = NewRecord(bucket, placement, key, body, NO_PREVIOUS)
+        operation = ExtendedPut(node, new, plan, bucket.w, self._left_ms(), result, reply)
+        if as_hint:
+            operation.start(0, NO_PREVIOUS)
+            return
+        if not kept:
+            operation.on_written(True)
+            operation.on_committed(False)
+            return
+        try:
+            node.storage.records.merge(key, body, bucket.last_write_wins, False, PutOperation.on_written, operation)
+            node.storage.commits.wait(bucket.synced, PutOperation.on_committed, operation)
+        except StorageError as error:
+            operation.refuse(Failure("unavailable", f"this node's disk failed: {error}"))
+
+    def _left_ms(self) -> int:
+        return max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms()))
+
+
+def _stands_in(node: NodeContext, bucket: BucketView, placement: Placement, quorum: int) -> bool:
+    """True if this node acts as a fallback, because fewer than `quorum` replicas can be reached."""
+    is_allowed = placement.may_act_as_fallback and not bucket.is_strict(placement)
+    return is_allowed and sum(map(node.peers.usable, placement.read_replicas)) < quorum
+
+
+def _as_found(read: ExpiryResult, written: PutResult) -> ExpiryResult:
+    """The result of the read, updated with the value or expiry that the following write found in the key."""
+    if written.before is not None:  # The bucket has changed to `conflicts=none` since the read.
+        return ExpiryResult(written.before.siblings, written.before.collection)
+    (found,) = written.outcomes
+    if isinstance(found, bytes):
+        return ExpiryResult([*read.siblings[:-1], replace(read.siblings[-1], value=found)])
+    collection = None if read.collection is None else replace(read.collection, expiry_ms=found)
+    return ExpiryResult([replace(one, expiry_ms=found) for one in read.siblings], collection)

@@ -1,0 +1,15 @@
+"""Mutual exclusion for the commands that cannot merge in an always-writable bucket: pops, GETDEL, moves and edits.
+
+Such a command holds a *quorum lease* on its key, which a majority of the replicas grant. A command that removes data
+and returns it to a client is a *take*. The invariants:
+
+- Two conflicting leases on a key are never both confirmed for the same time. A write whose lease was lost has an
+  unknown outcome, and a timestamp before the writes of later holders.
+- Taken data reaches at most one client. Without a majority, nothing is taken.
+- A removal is stored only after the client's node knows what it takes. If the command then fails, that node resolves
+  the outcome, or returns the data in its error.
+- Plain writes and increments need no lease, so the bucket stays writable.
+
+Read `replica.lease_table` first, then `quorum_lease`. Takes continue in `origin_nodes` and `values.crdt.takes`, moves
+in `move_locks`.
+"""

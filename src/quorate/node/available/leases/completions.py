@@ -1,0 +1,103 @@
+"""Stores and reads *completion records* on a majority. They list what recent pops returned (`values.crdt.takes`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from quorate.dynamo.gossip.answers import Answers, answers_until
+from quorate.dynamo.ring.buckets import majority
+from quorate.net.messages import PeerMessage, Status
+from quorate.net.waits import Wait
+from quorate.node.available.leases.messages import CompletionsAsk, CompletionsReply, CompletionsWrite
+from quorate.node.available.leases.quorum_lease import Sides, are_majorities
+from quorate.node.common.context import NodeContext
+from quorate.values.crdt.takes import CompletionRecord
+
+_ASK_MS: Final = 500
+_OK: Final = int(Status.OK)
+_NOT_READY: Final = int(Status.NOT_READY)
+_REFUSED: Final = int(Status.FENCED)
+
+
+class RecordsLost(Exception):
+    """Too many replicas may have lost completion records for a read to be complete."""
+
+
+class Completions:
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        dispatch = node.peers.dispatch
+        dispatch.register({CompletionsWrite: self._on_request, CompletionsAsk: self._on_request})
+        dispatch.register({CompletionsReply: dispatch.on_reply})
+
+    async def store(self, key: bytes, completions: list[CompletionRecord], sides: Sides, timeout_ms: int) -> bool:
+        """Store the records on a majority of each replica set. Returns False if that fails."""
+
+        def are_stored(answers: Answers) -> bool:
+            return are_majorities(sides, [member for member, one in answers.items() if one.status == _OK])
+
+        write = partial(CompletionsWrite, key=key, completions=completions)
+        return are_stored(await self._ask(sides, write, timeout_ms, are_stored))
+
+    async def read(
+        self, key: bytes, names: list[bytes], since_ms: float, sides: Sides, others: tuple[int, ...]
+    ) -> list[CompletionRecord] | None:
+        """Read every record that a majority of any replica set has stored since `since_ms`.
+
+        Any of `others` may have been replicas under a ring that this node missed. Returns None if too few answer, and
+        raises `RecordsLost` if too many may have lost records.
+        """
+        node = self._node
+        groups = [(side, majority(len(side))) for side in sides]
+        groups.append((others, min([needed for _, needed in groups])))
+
+        def may_hide_a_record(is_silent: Callable[[int], bool]) -> bool:
+            return any(sum(map(is_silent, group)) >= needed for group, needed in groups)
+
+        def is_complete(answers: Answers) -> bool:
+            return not may_hide_a_record(lambda member: member not in answers or answers[member].status != _OK)
+
+        # A replica measures `age_ms` from the request's arrival, so add its longest time in transit, `way_ms`.
+        asked = [*sides, others]
+        way_ms = _ASK_MS + node.peers.patience_ms([member for side in asked for member in side])
+        age_ms = int(node.ports.clock.monotonic_ms() - since_ms + way_ms)
+        question = partial(CompletionsAsk, key=key, names=names, age_ms=age_ms)
+        answers = await self._ask(asked, question, _ASK_MS, is_complete)
+        if is_complete(answers):
+            return [completion for one in answers.values() for completion in one.completions]
+        lost = [member for member, one in answers.items() if one.status == _NOT_READY]
+        if may_hide_a_record(lambda member: member in lost or member not in node.view.names):
+            raise RecordsLost
+        return None
+
+    def _ask(
+        self, sides: Sides, question: Callable[[int], PeerMessage], timeout_ms: int, suffice: Callable[[Answers], bool]
+    ) -> Wait[Answers]:
+        """Ask all members of the replica sets `sides`, possibly including this node, until `suffice` is True."""
+        ports, peers = self._node.ports, self._node.peers
+        members = list(dict.fromkeys([one for side in sides for one in side]))
+        return answers_until(ports, peers, members, question, timeout_ms, suffice, ask_self=self._answer)
+
+    def _on_request(self, member: int, message: PeerMessage, age_ms: float) -> None:
+        self._answer(message, partial(self._node.peers.send, member))
+
+    def _answer(self, message: PeerMessage, reply: Callable[[CompletionsReply], object]) -> None:
+        node, storage = self._node, self._node.storage
+        assert isinstance(message, (CompletionsWrite, CompletionsAsk))
+        number = message.id
+
+        def on_stored(argument: None, durable: bool) -> None:
+            reply(CompletionsReply(number, _OK if durable else _REFUSED))
+
+        if node.read_only_mode.reason or not node.view.serves:
+            reply(CompletionsReply(number, _REFUSED))
+        elif isinstance(message, CompletionsWrite):
+            storage.completions.add(message.key, message.completions)
+            storage.commits.wait(False, on_stored, None)
+        else:
+            since_ms = node.ports.clock.monotonic_ms() - message.age_ms
+            knows = storage.completions.complete_since_ms < since_ms
+            found = storage.completions.about(message.key, set(message.names), since_ms)
+            reply(CompletionsReply(number, _OK if knows else _NOT_READY, found))

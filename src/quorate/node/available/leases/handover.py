@@ -1,0 +1,215 @@
+"""The coordinator's steps around a write that *takes* data: removes it, and returns it to a client.
+
+Before the write, it sends the data in a *prepare* to the client's node, the *origin node*
+(`node.available.leases.origin_nodes`). Afterwards, if an earlier take's outcome is unknown, it lists the data in a
+*completion record* (`values.crdt.takes`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.failure import Failure
+from quorate.dynamo.gossip.answers import Answers, GatherOperation
+from quorate.dynamo.requests import Outcome
+from quorate.dynamo.versions.record_types import Record
+from quorate.interface.store import KEEPS_CHANGING
+from quorate.node.available.leases.in_doubt import Prepared
+from quorate.node.available.leases.lease_rules import Refusal
+from quorate.node.available.leases.messages import TakePrepare
+from quorate.node.available.leases.quorum_lease import OVERTAKEN, QuorumLease, region_replicas, take_replicas
+from quorate.node.available.leases.service import Leases
+from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.values.crdt.taken_versions import Takings, completion_of
+from quorate.values.crdt.takes import CompletionRecord, Take
+from quorate.values.crdt.writes import ElementWrite
+from quorate.values.elements.changes import EXCHANGE
+from quorate.values.leased_writes import is_of_move, takes_data
+from quorate.values.pages.incremental_write import IncrementalWrite
+from quorate.values.requests import OriginNode
+
+PREPARES_MAX: Final = 3
+"""The most prepares for one request. If its data has changed after each, it fails and takes nothing."""
+
+_NO_ORIGIN: Final = Failure("unavailable", "the client's node did not answer the key's coordinator; nothing was taken")
+
+_Taking = tuple[tuple[Outcome, ...], Take]
+"""The outcomes of a request, and the versions that it removes."""
+
+
+class Handover:
+    """The prepares and completion records of one write."""
+
+    def __init__(self, leases: Leases, key: bytes, lease: QuorumLease | None) -> None:
+        """`lease` is None if the write only serves commands such as RENAME, which hold their own (`move_locks`)."""
+        self._leases = leases
+        self._key = key
+        self._lease = lease
+        self._first = leases.first_region.sessions.get(key)
+        self.prepares = Prepares(leases, key)
+        self._takings: Takings | None = None
+        self._takes: dict[WaitingRequest, Take] = {}
+        self._vague: list[WaitingRequest] = []
+        self._has_left_out = False
+        """True if a request was dropped from the write after its prepare may have been sent."""
+
+    def reset(self) -> None:
+        """Forget what the requests take, because the write is computed again."""
+        self._takings, self._takes, self._vague = None, {}, []
+
+    def begin(
+        self,
+        write: ElementWrite,
+        record: Record | None,
+        incremental: IncrementalWrite | None,
+        requests: Sequence[WaitingRequest],
+    ) -> None:
+        """Note the record before the requests are applied to `write`."""
+        self._has_left_out = self.prepares.are_for_others(requests)
+        if any(one.request.origin_node is not None or any(self._needs(one)) for one in requests):
+            self._takings = Takings(
+                write.event, record, incremental.spans if incremental and write.precomputed else None
+            )
+
+    def allows(self, requests: Sequence[WaitingRequest]) -> bool:
+        """True if the write may be stored now. Otherwise `prepares` must be sent first."""
+        self._look(requests)
+        is_allowed = self.prepares.allow(requests, self._takes)
+        if self._lease is not None:
+            self._lease.is_in_doubt = self.prepares.are_unmet(())
+        return is_allowed
+
+    async def end(self, requests: list[WaitingRequest], timeout_ms: int) -> None:
+        """Store any required completion records after the write. If that fails, those requests end as unknown."""
+        self._look(requests)
+        node, is_in_doubt = self._leases.node, self.prepares.are_unmet(requests)
+        if self._lease is not None:
+            self._lease.is_in_doubt = is_in_doubt
+        if self._first is not None:
+            self._first.is_in_doubt |= is_in_doubt
+        placement = node.view.placement_of(self._key)
+        sides, due = list(region_replicas(placement)), dict[WaitingRequest, CompletionRecord]()
+        for one in requests:
+            here, first = self._needs(one)
+            completion = self._completion(one) if here or first else None
+            if completion is None:
+                continue
+            if first and self._first is not None:
+                self._first.completions.append(completion)
+            elif first:
+                here, sides = True, take_replicas(placement)
+            if here:
+                due[one] = completion
+        if due and not await self._leases.completions.store(self._key, list(due.values()), sides, timeout_ms):
+            for one in due:
+                one.outcome = OVERTAKEN
+
+    def _look(self, requests: Sequence[WaitingRequest]) -> None:
+        takings, self._takings = self._takings, None
+        for one in requests:
+            if takings is not None and type(one.outcome) is tuple:
+                self._takes[one], is_vague = takings.next(one.request.changes, one.outcome)
+                self._vague += [one] * is_vague
+
+    def _completion(self, one: WaitingRequest) -> CompletionRecord | None:
+        completion = completion_of(self._takes[one], one in self._vague) if one in self._takes else None
+        return None if completion is None else replace(completion, origin_node=one.request.origin_node)
+
+    def _needs(self, one: WaitingRequest) -> tuple[bool, bool]:
+        """Whether the request needs a completion record: (in this region, in the first region that stores the key)."""
+        leases, changes = self._leases, one.request.changes
+        is_move = is_of_move(changes)
+        if is_move and one.request.origin_node is not None:  # `InDoubtTake` stores the completion record itself.
+            return False, False
+        has_lease = self._lease is not None and self._lease.is_held and self._lease.needs_completions
+        here = self._has_left_out or (leases.locks.needs_completions(self._key) if is_move else has_lease)
+        is_exclusive = is_move or takes_data(changes) or one.has_first_region_lease
+        if not is_exclusive or not leases.node.view.placement_of(self._key).first_sides:
+            return here, False
+        return here, self._first is None or self._first.lease.needs_completions
+
+
+class Prepares:
+    def __init__(self, leases: Leases, key: bytes) -> None:
+        self._node = leases.node
+        self._origin_nodes = leases.origin_nodes
+        self._key = key
+        self._sent: dict[OriginNode, _Taking] = {}
+        self._accepted: dict[OriginNode, _Taking] = {}
+        self._counts: dict[OriginNode, int] = {}
+        self._due: dict[OriginNode, tuple[WaitingRequest, _Taking]] = {}
+
+    def allow(self, requests: Sequence[WaitingRequest], takes: Mapping[WaitingRequest, Take]) -> bool:
+        """True if every origin node has accepted what its request now takes. Otherwise the caller must call `send`."""
+        for one in requests:
+            origin_node = one.request.origin_node
+            if origin_node is None or not _takes(one):
+                continue
+            taking = (one.outcome, takes[one])
+            if self._accepted.get(origin_node) == taking:
+                continue
+            self._sent[origin_node] = taking
+            is_here = origin_node.member == self._node.ports.number
+            if is_here and self._origin_nodes.accept(origin_node, Prepared(*taking, self._sides())):
+                self._accepted[origin_node] = taking
+            else:
+                self._due[origin_node] = one, taking
+        return not self._due
+
+    @property
+    def are_due(self) -> bool:
+        return bool(self._due)
+
+    def are_for_others(self, requests: Sequence[WaitingRequest]) -> bool:
+        """True if an origin node may have a prepare for a request that is not among `requests`."""
+        return bool(self._sent) and not self._sent.keys() <= {one.request.origin_node for one in requests}
+
+    def are_unmet(self, done: Sequence[WaitingRequest]) -> bool:
+        """True if an origin node may have a prepare that differs from the outcomes of the requests in `done`."""
+        outcomes = {one.request.origin_node: one.outcome for one in done}
+        return any(outcomes.get(origin_node) != taking[0] for origin_node, taking in self._sent.items())
+
+    def send(self, timeout_ms: int, done: Callable[[Refusal | None], None]) -> None:
+        """Send the prepares that are due. `done` gets the requests that must take nothing, or None. The caller then
+        computes the others again."""
+        peers, counts = self._node.peers, self._counts
+        if spent := [one for origin_node, (one, _) in self._due.items() if counts.get(origin_node, 0) >= PREPARES_MAX]:
+            self._due = {}
+            done((spent, KEEPS_CHANGING))
+            return
+
+        def on_answers(answers: Answers) -> None:
+            due, self._due = self._due, {}
+            for answer in answers.values():
+                for origin_node in answer.accepted:
+                    if origin_node in due:
+                        self._accepted[origin_node] = due.pop(origin_node)[1]
+                        counts[origin_node] = counts.get(origin_node, 0) + 1
+            silent = [one for one, _ in due.values()]
+            done((silent, self._node.load.put_failed(_NO_ORIGIN)) if silent else None)
+
+        way_ms = peers.patience_ms([origin_node.member for origin_node in self._due])
+        gather = GatherOperation(peers, timeout_ms + way_ms, on_answers)
+        gather.send(self._messages(gather.id))
+
+    def _messages(self, number: int) -> dict[int, TakePrepare]:
+        prepares: dict[int, TakePrepare] = {}
+        for origin_node, (_, (outcomes, take)) in self._due.items():
+            if origin_node.member != self._node.ports.number:
+                sides = [list(side) for side in self._sides()]
+                prepare = prepares.setdefault(origin_node.member, TakePrepare(number, [], [], sides))
+                prepare.takes.append((origin_node, outcomes))
+                prepare.versions.append(take)
+        return prepares
+
+    def _sides(self) -> list[tuple[int, ...]]:
+        return take_replicas(self._node.view.placement_of(self._key))
+
+
+def _takes(one: WaitingRequest) -> bool:
+    """True if the request removes data. A GETDEL that finds nothing can still remove an expired value."""
+    changes = one.request.changes
+    return takes_data(changes) and type(one.outcome) is tuple and (changes[0].action == EXCHANGE or any(one.outcome))

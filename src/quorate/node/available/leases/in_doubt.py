@@ -1,0 +1,166 @@
+"""Resolves a pop or GETDEL that failed after its coordinator had reported the data to remove (the *prepare*).
+
+The client's node, or *origin node*, locks the key (`node.available.leases.move_locks`) and removes that data. It then
+reads from the *completion records* what other clients have received, and returns the rest (`values.crdt.takes`). Every
+step is idempotent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, NamedTuple
+
+from quorate.base.failure import Failure
+from quorate.base.keyspace import storage_key
+from quorate.base.limits import TAKE_IN_DOUBT_MS_MAX
+from quorate.dynamo.requests import Outcome, PutResult
+from quorate.dynamo.ring.transition import StagedRing
+from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
+from quorate.interface.store import TAKEN_BY_ANOTHER
+from quorate.net.waits import Wait, pause
+from quorate.node.available.leases.completions import Completions, RecordsLost
+from quorate.node.available.leases.quorum_lease import Sides, take_replicas
+from quorate.node.common.context import NodeContext
+from quorate.values.crdt.takes import CompletionRecord, Take, is_known, removal_of, rivals_of, share_of
+from quorate.values.elements.changes import EXCHANGE, LOCK_SOURCE, RELEASE, Change
+from quorate.values.requests import OriginNode, PutRequest
+
+_PAUSE_MS: Final = 20
+_PAUSE_MAX_MS: Final = 500
+_COMPLETION_MS: Final = 500
+_TWO_PLANS_VERSIONS: Final = 6
+"""Two membership changes take at least this many ring versions. If the ring has advanced that far, this node may have
+missed one of the key's replica sets."""
+_LEFT: Final = Failure("unknown", "the client has left, and the key may or may not be deleted")
+
+HasLeft = Callable[[], bool]
+"""Returns True once the client no longer waits for its reply."""
+
+
+class Prepared(NamedTuple):
+    """What the coordinator reports before a pop or GETDEL: the planned reply, and the versions that it will remove."""
+
+    outcomes: tuple[Outcome, ...]
+    take: Take
+    sides: Sides
+    """The replica sets that granted the coordinator its leases."""
+
+
+@dataclass
+class Attempt:
+    """One attempt at a pop or GETDEL, at its origin node. `since_ms` and `ring` are from when it began."""
+
+    request: PutRequest
+    has_left: HasLeft
+    since_ms: float
+    ring: StagedRing
+    prepared: Prepared | None = None
+    """The latest prepare that this attempt has accepted."""
+
+
+class _Undecidable(Exception):
+    pass
+
+
+class InDoubtTake:
+    """Finds the outcome of one pop or GETDEL that failed after its prepare. It runs on the client's node."""
+
+    def __init__(self, node: NodeContext, completions: Completions, attempt: Attempt) -> None:
+        request, prepared = attempt.request, attempt.prepared
+        assert request.origin_node is not None and prepared is not None
+        self._node = node
+        self._completions = completions
+        self._attempt = attempt
+        self._request = request
+        self._origin: OriginNode = request.origin_node
+        self._outcomes = prepared.outcomes
+        self._take = prepared.take
+        self._removal = removal_of(prepared.take)
+        partition = node.place(node.view.bucket(request.bucket), request.bucket, request.key)[0]
+        self._key = storage_key(partition, request.bucket, request.key)
+        self._sides = dict.fromkeys(prepared.sides)
+        """Every replica set that may have received completion records since the request began."""
+
+    async def resolve(self) -> PutResult | Failure | None:
+        """Return the reply for the client, or None if the outcome stays unknown."""
+        ports, attempt = self._node.ports, 0
+        while ports.clock.monotonic_ms() < self._attempt.since_ms + TAKE_IN_DOUBT_MS_MAX:
+            if self._is_abandoned():
+                return _LEFT
+            attempt += 1
+            token = ports.rng.below(2**53)
+            try:
+                lock = await self._write((Change(LOCK_SOURCE, b"", token),))
+                result = await self._share(attempt) if isinstance(lock, PutResult) else None
+            except (_Undecidable, RecordsLost):
+                await self._release(token)
+                return None
+            if await self._release(token) and result is not None:
+                return result
+            await pause(ports, min(_PAUSE_MS * attempt, _PAUSE_MAX_MS))
+        return None
+
+    async def _share(self, attempt: int) -> PutResult | Failure | None:
+        """Complete the removal, and return the data that no other client has received. None: try again."""
+        if self._is_abandoned() or (self._removal and not await self._remove()):
+            return None
+        completions, placement = self._completions, self._node.view.placement_of(self._key)
+        sides = take_replicas(placement)
+        self._sides.update(dict.fromkeys(sides))
+        names = [change.name for change in self._removal]
+        found = await completions.read(
+            self._key, names, self._attempt.since_ms, list(self._sides), self._possible_replicas()
+        )
+        if found is None:
+            return None
+        rivals = rivals_of(self._origin, found)
+        outcomes, ranges = share_of(self._request.changes, self._outcomes, self._take, rivals)
+        if ranges and any(one.is_vague for one in rivals):
+            raise _Undecidable
+        if not await completions.store(
+            self._key, [CompletionRecord(ranges, self._origin, attempt)], sides, _COMPLETION_MS
+        ):
+            return None
+        return TAKEN_BY_ANOTHER if outcomes is None else PutResult(EMPTY_CONTEXT, 0, outcomes)
+
+    def _is_abandoned(self) -> bool:
+        """True if the request is a GETDEL whose client has left. It is then not completed, since the value would be
+        lost."""
+        return self._request.changes[0].action == EXCHANGE and self._attempt.has_left()
+
+    def _possible_replicas(self) -> tuple[int, ...]:
+        """All nodes that have been members since the request began, if this node may have missed a change of the key's
+        replicas. Otherwise empty."""
+        before, now = self._attempt.ring, self._node.view.ring
+        if now.version < before.version + _TWO_PLANS_VERSIONS:
+            return ()
+        return (*[one.number for one in before.members], *range(before.last_number + 1, now.last_number + 1))
+
+    async def _remove(self) -> bool:
+        """Remove the data. True once a majority has seen the data's write and its removal, so that it cannot
+        reappear."""
+        result = await self._write(self._removal)
+        if isinstance(result, Failure):
+            return result.kind == "wrong type"  # A client has replaced the key.
+        return is_known(self._take, result.context.clock)
+
+    async def _write(self, changes: tuple[Change, ...]) -> PutResult | Failure:
+        """Write `changes` to the key. Raises `_Undecidable` if no retry can succeed."""
+        view = self._node.view
+        if view.bucket_of(self._key).serialised or view.is_retired(self._key):
+            raise _Undecidable
+        result = await self._put(changes)
+        if isinstance(result, Failure) and result.kind == "caller":
+            raise _Undecidable
+        return result
+
+    async def _release(self, token: int) -> bool:
+        """Release the key's lock. Returns True if the lock was still held."""
+        result = await self._put((Change(RELEASE, b"", token),))
+        return isinstance(result, PutResult) and bool(result.outcomes[0])
+
+    def _put(self, changes: tuple[Change, ...]) -> Wait[PutResult | Failure]:
+        request = PutRequest(self._request.bucket, self._request.key, changes=changes, origin_node=self._origin)
+        return Wait(partial(self._node.put, request))

@@ -1,0 +1,82 @@
+"""Decides which requests of a write depend on its lease (a timed lock on the key), and how they fail without it.
+
+One write of a counter or collection (`node.available.merging.operation`) serves several requests. It drops those that
+are refused here, and continues with the others. If the key is busy or its replicas are slow, every request that needs a
+lease is refused. If no majority is reachable, pops, GETDEL, moves, and edits that last-write-wins could lose are
+refused.
+
+A *read-and-reset* is a GETSET of a counter. It also needs a majority. With several regions, it is dropped from the
+write, and tried again once the key's first region has granted a lease (`node.available.leases.first_region`).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.base.failure import Failure
+from quorate.dynamo.ring.view import Placement
+from quorate.node.available.leases.quorum_lease import no_majority_to_take
+from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.values.elements.changes import CLEAR, EXCHANGE, IF_UNCHANGED, LOCK_SOURCE, PATCH, Change
+from quorate.values.elements.elements import COUNTER
+from quorate.values.leased_writes import may_read_and_reset, needs_lease, takes_data
+from quorate.values.requests import PutRequest
+
+_NO_MAJORITY: Final = "an edit of a string in an lww bucket needs a majority of its replicas, and nothing was written"
+
+Refusal = tuple[list[WaitingRequest], Failure]
+"""The requests to drop from a write, and their error."""
+
+
+def refusal_without_lease(node: NodeContext, requests: list[WaitingRequest], failure: Failure) -> Refusal | None:
+    """The requests to refuse if a majority is reachable, but has not granted the lease."""
+    refused = [one for one in requests if needs_lease(one.request.changes)]
+    return (refused, node.load.put_failed(failure)) if refused else None
+
+
+def takes_without_majority(node: NodeContext, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
+    """The pops, GETDELs and moves to refuse if no majority has granted the lease or answered the read."""
+    refused = [one for one in requests if _needs_majority(one.request)]
+    if not refused:
+        return None
+    failure = no_majority_to_take(node, node.view.placement_of(key).read_replicas)
+    return refused, node.load.put_failed(failure)
+
+
+def edits_without_majority(node: NodeContext, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
+    """The string edits to refuse without a majority, because last-write-wins could silently discard one of two
+    edits."""
+    bucket, peers = node.view.bucket_of(key), node.peers
+    refused = [one for one in requests if _edits_string(one.request.changes[0])]
+    if not refused or not bucket.last_write_wins:
+        return None
+    missing = [member for member in bucket.placement_of(key).other_read_replicas if not peers.usable(member)]
+    return refused, node.load.put_failed(peers.failure("unavailable", _NO_MAJORITY, missing))
+
+
+def barred_resets(placement: Placement, requests: list[WaitingRequest], lacks_majority: bool) -> list[WaitingRequest]:
+    """The counter GETSETs to drop from the write, because they lack a majority or the cross-region lease."""
+    barred: list[WaitingRequest] = []
+    for one in requests:
+        changes = one.request.changes
+        if type(one.outcome) is not tuple:
+            continue
+        if may_read_and_reset(changes) and (
+            lacks_majority or (placement.first_sides and not one.has_first_region_lease)
+        ):
+            barred.append(one)
+        elif changes[0].action in (CLEAR, EXCHANGE, PATCH):
+            break  # This request replaces the value, so later ones can read only this write's own increments.
+    return barred
+
+
+def _edits_string(first: Change) -> bool:
+    return first.action == PATCH or (first.conditions == IF_UNCHANGED and first.name == COUNTER)
+
+
+def _needs_majority(request: PutRequest) -> bool:
+    """True for a pop, GETDEL or move. Also for conditionally putting a popped member back, since a stale read could
+    wrongly skip that."""
+    changes = request.changes
+    return takes_data(changes) or changes[0].action == LOCK_SOURCE or (request.is_requeue and needs_lease(changes))

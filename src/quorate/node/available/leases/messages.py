@@ -1,0 +1,116 @@
+"""Messages for leases, and for *takes*: pops and GETDELs, which must return their data to exactly one client.
+
+The *origin node* is the client's node. A *completion record* lists the data that a command took (`values.crdt.takes`).
+"""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta
+
+from quorate.base.limits import (
+    CHANGES_MAX,
+    CHANGES_WAITING_MAX,
+    COMPLETION_RANGES_MAX,
+)
+from quorate.base.ranges import (
+    Count,
+    Hash,
+    ReplicaNumbers,
+    StorageKey,
+)
+from quorate.dynamo.requests import Outcomes
+from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
+from quorate.storage.element_types import ElementName
+from quorate.values.crdt.takes import CompletionRecord, Take
+from quorate.values.requests import OriginNode
+
+
+class LeaseAsk(PeerRequest, frozen=True, tag=220):
+    """Requests a lease on `key` for `remaining_ms` (`replica.lease_table`)."""
+
+    key: StorageKey
+    mode: Annotated[int, Meta(ge=0, le=3)]
+    since_ms: Count
+    """When the command began to wait (Unix ms). Among competing requests, the one that has waited longest goes
+    first."""
+    until: Annotated[int, Meta(ge=0, le=2**63 - 1)]
+    """An upper bound on the HLC time of the write that the sender will make under this lease."""
+    is_target: bool = False
+    """True if the lease is for the target of a move (`replica.lease_table.Grant.is_target`)."""
+
+    checks_key = True
+
+
+class LeaseEnd(PeerMessage, frozen=True, tag=221):
+    """Ends the lease whose `LeaseAsk` had the id `number`. If `id` is 0, the receiver does not reply."""
+
+    id: Count
+    number: Count
+    time: Annotated[int, Meta(ge=0, le=2**63 - 1)]
+    """An HLC time after the sender's write."""
+    is_in_doubt: bool = False
+    """True if a pop or GETDEL under this lease may have removed data that its client has not received."""
+
+
+class LeaseReply(PeerReply, frozen=True, tag=222):
+    """Answers `LeaseAsk` (`OK`: granted; `NOT_READY`: granted, but `digest` is unknown) and `LeaseEnd` (`OK`: the lease
+    was held throughout)."""
+
+    time: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
+    """An HLC time after the writes of all earlier holders."""
+    digest: Hash = 0
+    needs_completions: bool = False
+    """True if the outcome of an earlier take may be unknown, so the holder must store completion records."""
+
+
+class TakePrepareReply(PeerMessage, frozen=True, tag=229):
+    id: Count
+    accepted: Annotated[list[OriginNode], Meta(max_length=CHANGES_WAITING_MAX)]
+    """The requests that may go ahead. The others have already ended at their origin node, and must remove nothing."""
+
+
+class TakePrepare(PeerMessage, frozen=True, tag=228):
+    """Reports to an origin node what its requests are about to take, before the coordinator stores the removal."""
+
+    id: Count
+    takes: Annotated[list[tuple[OriginNode, Outcomes]], Meta(max_length=CHANGES_WAITING_MAX)]
+    versions: Annotated[list[Take], Meta(max_length=CHANGES_WAITING_MAX)] = []
+    """The versions that each entry of `takes` removes."""
+    sides: Annotated[list[ReplicaNumbers], Meta(max_length=8)] = []
+    """The replica sets that grant the sender its leases."""
+
+    replies = (TakePrepareReply,)
+
+
+CompletionRecords = Annotated[list[CompletionRecord], Meta(max_length=COMPLETION_RANGES_MAX)]
+
+
+class CompletionsReply(PeerReply, frozen=True, tag=232):
+    """A replica's completion records. The status `NOT_READY` means that it may have lost some."""
+
+    completions: CompletionRecords = []
+
+
+class CompletionsAsk(PeerMessage, frozen=True, tag=231):
+    """Asks a replica for the completion records about `names` that it received in the last `age_ms`."""
+
+    id: Count
+    key: StorageKey
+    names: Annotated[list[ElementName], Meta(max_length=CHANGES_MAX)]
+    age_ms: Count
+
+    replies = (CompletionsReply,)
+    checks_key = True
+
+
+class CompletionsWrite(PeerMessage, frozen=True, tag=230):
+    """Asks a replica to store these completion records (`values.crdt.takes`)."""
+
+    id: Count
+    key: StorageKey
+    completions: CompletionRecords
+
+    replies = (CompletionsReply,)
+    checks_key = True

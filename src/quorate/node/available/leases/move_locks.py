@@ -1,0 +1,349 @@
+"""Locks the keys of a move (RENAME, SMOVE) at their coordinators, in buckets that have no transactions.
+
+A move locks both keys, copies the value, removes what it has read, and releases the locks. Other moves wait meanwhile.
+At the source, so do writes that return the value, such as GETSET and SPOP, and those that the copy would miss: APPEND,
+and EXPIRE of a collection. All other writes continue. A lock also holds a lease on its key (`replica.lease_table`),
+which excludes other coordinators and changes of a string's TTL.
+
+The source's lock is refused without a lease. Its reply has the clock of a record that includes all earlier pops and
+moves, and the move must read at least that.
+
+A …STORE command into one of its own sources locks its key as a target (`data.types.in_place`). Its write carries the
+lock's token, and is refused if the lock has expired. The lock cannot expire while that write runs.
+
+Locks are kept only in memory. They prevent duplicates, and no value's survival depends on them.
+
+A request that has to wait is retried by the node that sent it. If the coordinator held it instead, the coordinator
+would seem slow, and other nodes would choose another one.
+
+Undoing the copy of a move that finds its source gone would not work: two moves could each undo the other's last copy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError, StorageError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import storage_key
+from quorate.dynamo.gossip.answers import Answers, ask
+from quorate.dynamo.requests import PutReply, PutResult
+from quorate.dynamo.ring.view import Placement
+from quorate.dynamo.versions.record import EMPTY_CONTEXT
+from quorate.net.messages import ABSENT_DIGEST, NO_PREVIOUS
+from quorate.net.waits import run
+from quorate.node.available.leases.first_region import FirstRegion, FirstRegionSession
+from quorate.node.available.leases.quorum_lease import QuorumLease, no_majority_to_take
+from quorate.node.common.context import NodeContext
+from quorate.replica.lease_table import FIRST_REGION_ROUND_TRIPS, LOCK_LAPSED, MOVE
+from quorate.values.collections.puts import as_reset_tree, trees_of
+from quorate.values.collections.reset_trees import require_room_for_trees, trees_in
+from quorate.values.crdt.sums import require_room_for_resets
+from quorate.values.elements.changes import (
+    EXCHANGE,
+    IF_ABSENT,
+    LOCK_SOURCE,
+    LOCK_TARGET,
+    PATCH,
+    RELEASE,
+    REMOVE,
+    Change,
+    keeps_expiry,
+)
+from quorate.values.elements.elements import EXPIRY
+from quorate.values.leased_writes import may_read_and_reset, takes_data
+from quorate.values.pages.layout import ELEMENT_BYTES, is_paged, paged_in
+from quorate.values.pages.selections import foreign_sums
+from quorate.values.requests import ForwardPut, PutRequest
+from quorate.values.versions.contexts import context_of
+
+HOLD_MS: Final = 1_000
+"""How long a lock makes others wait. The limit exists because its holder may have died."""
+LEASE_MS: Final = 500
+"""How long a lock's lease lasts. It is shorter than a request's timeout, so a request can wait for it to expire."""
+KEPT_MS: Final = 60_000
+"""How long a lock lasts if no request waits for it."""
+LOCKS_MAX: Final = 10_000
+ASK_AGAIN_MS: Final = 5
+
+_BUSY: Final = Failure("overloaded", "other clients are moving this key, or too many keys", [], 10)
+_LAPSED: Final = Failure("caller", LOCK_LAPSED)
+_WAIT: Final = PutResult(EMPTY_CONTEXT, 0, (None,), done=False)
+_YES: Final = PutResult(EMPTY_CONTEXT, 0, (1,))
+_NO: Final = PutResult(EMPTY_CONTEXT, 0, (0,))
+
+
+def is_lock_request(request: object) -> bool:
+    if not isinstance(request, PutRequest) or not request.changes:
+        return False
+    return LOCK_SOURCE <= request.changes[0].action <= RELEASE
+
+
+def needs_one_coordinator(request: PutRequest) -> bool:
+    """True if `request` must go to the key's first usable replica, even if that replica is slow.
+
+    Nodes disagree on which replica is slow, so avoiding it would give the key two coordinators. They would wait for
+    each other's leases, and a write could miss its lock.
+    """
+    changes = request.changes
+    if not changes:
+        return False
+    is_pop = changes[0].action == REMOVE and changes[0].value == b""
+    is_guard = changes[0].action == REMOVE and changes[0].conditions == IF_ABSENT
+    return is_pop or is_guard or request.lock_token != 0 or keeps_expiry(changes) or is_lock_request(request)
+
+
+def first_region_ms(node: NodeContext, request: PutRequest, placement: Placement) -> int:
+    """The extra timeout for a request that may need a lease in another region
+    (`node.available.leases.first_region`)."""
+    changes = request.changes
+    if not (
+        placement.first_sides
+        and changes
+        and (takes_data(changes) or may_read_and_reset(changes) or is_lock_request(request))
+    ):
+        return 0
+    return int(FIRST_REGION_ROUND_TRIPS * node.peers.patience_ms(placement.all_replicas))
+
+
+def may_wait(request: PutRequest) -> bool:
+    """True if a move lock can make `request` wait. `request.changes` must not be empty."""
+    first = request.changes[0]
+    waits = first.action in (LOCK_SOURCE, LOCK_TARGET, EXCHANGE, REMOVE, PATCH) or first.name == EXPIRY
+    return waits and request.step is None
+
+
+class _Lock:
+    """One move's lock on one key, with its lease. A source may need a second lease, in another region."""
+
+    def __init__(self, first_region: FirstRegion, key: bytes, change: Change, since_ms: float) -> None:
+        node = first_region.grantor.node
+        self.token: object = change.value
+        self.is_source = change.action == LOCK_SOURCE
+        self.since_ms = since_ms
+        self.holds_ms = HOLD_MS
+        # Extend the lease by a round trip to the farthest region, since the move waits for its copy to arrive there.
+        self._lease_ms = LEASE_MS + int(node.peers.patience_ms(node.view.placement_of(key).all_replicas))
+        self.lease = QuorumLease(first_region.grantor, key, MOVE, self._lease_ms)
+        self.lease.is_target = not self.is_source
+        self._first_region = first_region
+        self._key = key
+        self._session: FirstRegionSession | None = None
+        self._is_released = False
+
+    async def acquire(self, left_ms: Callable[[], int]) -> Failure | None:
+        """Acquire the leases, or return why not. Only the move's source needs a majority to grant its lease."""
+        node, lease = self._first_region.grantor.node, self.lease
+        if self.is_source and node.view.placement_of(self._key).first_sides:
+            session = self._session = FirstRegionSession(self._first_region, self._key, self._lease_ms)
+            refusal = await session.begin(left_ms())
+            if refusal is not None or self._is_released:
+                session.release()
+                return refusal
+            session.use(False)
+        await lease.acquired(left_ms())
+        if lease.is_held or lease.refusal is not None or not self.is_source:
+            return lease.refusal
+        return no_majority_to_take(node, node.view.placement_of(self._key).read_replicas)
+
+    async def end(self, timeout_ms: int) -> bool:
+        """End the leases after the move. Returns True if they were held throughout."""
+        lasted = await self.lease.ended(timeout_ms)
+        return (self._session is None or await self._session.end(timeout_ms)) and lasted
+
+    def release(self) -> None:
+        self._is_released = True
+        self.lease.release()
+        if self._session is not None:
+            self._session.release()
+
+
+class MoveLocks:
+    def __init__(self, first_region: FirstRegion) -> None:
+        self._first_region = first_region
+        self._node = first_region.grantor.node
+        self._locks: dict[bytes, _Lock] = {}
+        """The locks by storage key, oldest first."""
+
+    def following_up(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
+        """Wrap `reply` so that a request that meets a lock is retried, and a release that finds no lock is sent to all
+        replicas. Runs on the node that the client is connected to."""
+        if may_wait(request):
+            return self._asking_again(request, timeout_ms, reply)
+        return self._releasing_anywhere(request, reply) if request.changes[0].action == RELEASE else reply
+
+    def _asking_again(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
+        """Wrap `reply` so that the request is retried as long as the coordinator answers `_WAIT`."""
+        ports = self._node.ports
+        ends_ms = ports.clock.monotonic_ms() + timeout_ms
+
+        def again() -> None:
+            left_ms = int(ends_ms - ports.clock.monotonic_ms())
+            if left_ms > ASK_AGAIN_MS:
+                self._node.put(replace(request, timeout_ms=left_ms), reply)
+            else:
+                reply(_BUSY)
+
+        def on_result(result: PutResult | Failure) -> None:
+            if result == _WAIT:
+                ports.scheduler.call_later(ASK_AGAIN_MS, again)
+            else:
+                reply(result)
+
+        return on_result
+
+    def _releasing_anywhere(self, request: PutRequest, reply: PutReply) -> PutReply:
+        """Wrap the `reply` of a release so that all replicas are asked if the lock is not found. The key's coordinator
+        may have changed since it was locked."""
+        node, view = self._node, self._node.view
+
+        def on_answers(answers: Answers) -> None:
+            reply(_YES if any(answer.result == _YES for answer in answers.values()) else _NO)
+
+        def on_result(result: PutResult | Failure) -> None:
+            bucket = view.bucket(request.bucket)
+            if result != _NO or bucket.serialised:
+                reply(result)
+                return
+            partition, placement = node.place(bucket, request.bucket, request.key)
+            key = storage_key(partition, request.bucket, request.key)
+            if key in self._locks and self._locks[key].token == request.changes[0].value:
+                self.intercepts(key, request, bucket.w, LEASE_MS, reply)
+            else:
+                release = partial(ForwardPut, remaining_ms=LEASE_MS, ring_version=view.version, request=request)
+                ask(node.peers, placement.other_read_replicas, release, LEASE_MS, on_answers)
+
+        return on_result
+
+    def needs_completions(self, key: bytes) -> bool:
+        """True if a move must store a record of what it removes, so that no other client also gets it
+        (`values.crdt.takes`). Also true if the key has no lock."""
+        lock = self._locks.get(key)
+        return lock is None or not lock.lease.is_held or lock.lease.needs_completions
+
+    def awaits_release(self) -> bool:
+        newest = next(reversed(self._locks.values()), None)
+        return newest is not None and self._node.ports.clock.monotonic_ms() < newest.since_ms + newest.holds_ms
+
+    def intercepts(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> bool:
+        """Handle `request` if it concerns a lock or must wait for one. False: the caller writes it as usual."""
+        change, lock = request.changes[0], self._locks.get(key)
+        is_held = lock is not None and is_lock_request(request) and lock.token == change.value
+        if change.action == RELEASE:
+            if is_held:
+                run(self._locks.pop(key).end(timeout_ms), lambda lasted: reply(_YES if lasted else _NO))
+            else:
+                reply(_NO)
+            return True
+        if request.lock_token and (lock is None or lock.token != request.lock_token):
+            reply(_LAPSED)
+            return True
+        if lock is not None and not is_held and _conflicts(request, lock):
+            if self._node.ports.clock.monotonic_ms() < lock.since_ms + lock.holds_ms:
+                reply(_WAIT)
+                return True
+            self._drop(key)
+        if not is_lock_request(request):
+            return False
+        self._grant(key, request, w, timeout_ms, reply)
+        return True
+
+    def holding(self, key: bytes, timeout_ms: int, reply: PutReply) -> PutReply:
+        """Keep the key's lock from expiring during a write by its holder. Returns `reply`, wrapped to end that
+        extension."""
+        lock, clock = self._locks[key], self._node.ports.clock
+
+        def on_result(result: PutResult | Failure) -> None:
+            lock.holds_ms = int(clock.monotonic_ms() - lock.since_ms) + HOLD_MS
+            reply(result)
+
+        lock.holds_ms = int(clock.monotonic_ms() - lock.since_ms) + timeout_ms
+        return on_result
+
+    def _grant(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> None:
+        node, change = self._node, request.changes[0]
+        now_ms = node.ports.clock.monotonic_ms()
+        oldest = next(iter(self._locks), None)
+        if oldest is not None and oldest != key and self._locks[oldest].since_ms + KEPT_MS < now_ms:
+            self._drop(oldest)
+        if len(self._locks) >= LOCKS_MAX:
+            reply(_BUSY)
+            return
+        if change.action == LOCK_SOURCE and (refusal := self._cannot_be_removed(key)):
+            reply(refusal)
+            return
+        self._drop(key)  # Replace the lock of an earlier attempt.
+        lock = self._locks[key] = _Lock(self._first_region, key, change, now_ms)
+        behind = PutRequest(request.bucket, request.key, changes=(change,))
+
+        def left_ms() -> int:
+            return max(1, int(now_ms + timeout_ms - node.ports.clock.monotonic_ms()))
+
+        def on_acquired(refusal: Failure | None) -> None:
+            if self._locks.get(key) is not lock:
+                reply(_BUSY)
+            elif refusal is not None:
+                self._drop(key)
+                reply(refusal)
+            elif result := self._granted(key, lock):
+                reply(result)
+            else:
+                node.queues.do(key, behind, w, left_ms(), reply)
+
+        if not node.view.bucket_of(key).serialised:
+            lock.holds_ms += first_region_ms(node, request, node.view.placement_of(key))
+            run(lock.acquire(left_ms), on_acquired)
+        else:
+            on_acquired(None)
+
+    def _granted(self, key: bytes, lock: _Lock) -> PutResult | None:
+        """The reply to a lock request. None if it must first read the replicas, or wait for a running write."""
+        if lock.is_source and key in self._node.queues.waiting:
+            return None
+        if not (lock.is_source and lock.lease.is_held):
+            return _YES
+        agreed = lock.lease.agreed_digest(1)
+        try:
+            record, _, digest = self._node.storage.records.previous(key)
+        except StorageError:
+            return None
+        is_agreed = agreed != NO_PREVIOUS and agreed == (ABSENT_DIGEST if record is None else digest)
+        return PutResult(context_of(record), 0, (1,)) if is_agreed else None
+
+    def _drop(self, key: bytes) -> None:
+        if key in self._locks:
+            self._locks.pop(key).release()
+
+    def _cannot_be_removed(self, key: bytes) -> Failure | None:
+        """The error if the key has too many counters to be deleted (`values.crdt.sums`). A move checks this before it
+        copies."""
+        storage = self._node.storage
+        try:
+            record, marker, _ = storage.records.previous(key)
+            if record is not None and is_paged(record):
+                actor = storage.new_versions.actor_of(record, marker)[0]
+                as_resets = as_reset_tree(record, [], actor)
+                held = len(trees_in(record.elements))
+                require_room_for_trees(held, held + len(as_resets))
+                for top in [top for top in trees_of(record) if top not in as_resets]:
+                    paged = paged_in(top)
+                    require_room_for_resets(foreign_sums(top, actor), paged.size_bytes // paged.count - ELEMENT_BYTES)
+        except CallerError as error:
+            return Failure("caller", str(error))
+        except StorageError:
+            pass  # The move will read other replicas.
+        return None
+
+
+def _conflicts(request: PutRequest, lock: _Lock) -> bool:
+    return is_lock_request(request) or (lock.is_source and may_wait(request) and not _is_repeat(request))
+
+
+def _is_repeat(request: PutRequest) -> bool:
+    """True if `request` is a retry of a write that may already be applied. It must not wait for a lock, because it
+    would then be sent again as a new write."""
+    return request.repeated or (request.delivery is not None and request.delivery.attempt > 0)

@@ -1,0 +1,161 @@
+"""Keeps a pop or GETDEL in an always-writable bucket from removing data that no client receives.
+
+The *origin node* is the node that the client has asked. Before the coordinator stores the removal, it sends the origin
+node a *prepare* with the data to be taken, and waits for the answer. If the command then fails, there are two cases:
+
+- The origin node has no prepare. Nothing was taken, and it refuses any prepare that arrives later. If there is time, it
+  tries once more.
+- It has a prepare. It finds out whether the data is its own (`node.available.leases.in_doubt`). If it cannot, the
+  outcome is unknown, and the error carries the data (`Failure.taken`).
+
+The origin node also refuses a prepare if its client has disconnected, so nothing is taken for a client that is known to
+be gone.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import PeerError
+from quorate.base.failure import Code, Failure
+from quorate.base.steps import Wait, run
+from quorate.dynamo.requests import Outcome, PutReply, PutResult
+from quorate.node.available.leases.completions import Completions
+from quorate.node.available.leases.in_doubt import Attempt, HasLeft, InDoubtTake, Prepared
+from quorate.node.available.leases.messages import TakePrepare, TakePrepareReply
+from quorate.node.common.context import NodeContext
+from quorate.values.elements.changes import EXCHANGE, Change
+from quorate.values.elements.elements import score_in
+from quorate.values.leased_writes import takes_data
+from quorate.values.requests import OriginNode, PutRequest
+
+_NOT_PREPARED: Final = "the command could not be completed in time, and nothing was taken"
+_UNRESOLVED: Final = Failure("unknown", "the replicas could not tell whether another client has taken the same data")
+
+
+log = logging.getLogger(__name__)
+
+
+class OriginNodes:
+    """Tracks the pops and GETDELs of this node's clients, and answers their prepares."""
+
+    def __init__(self, node: NodeContext, completions: Completions) -> None:
+        self._node = node
+        self._completions = completions
+        self._last = 0
+        self._attempts: dict[OriginNode, Attempt] = {}
+        """The attempts in flight. Each has its own id, so a prepare for an earlier attempt is refused."""
+        self._clients: dict[OriginNode, HasLeft] = {}
+        """For each request that `attend` has registered, a function that is True once its client has left."""
+        dispatch = node.peers.dispatch
+        dispatch.register({TakePrepare: self._on_prepare, TakePrepareReply: dispatch.on_reply})
+
+    def attend(self, request: PutRequest, reply: PutReply, has_left: HasLeft) -> tuple[PutRequest, PutReply]:
+        """Register `has_left` for a pop or GETDEL, so that nothing is taken after its client disconnects.
+
+        The returned request carries an id in `origin_node`, by which `open` finds `has_left` for each attempt.
+        """
+        if not self._needs_prepare(request):
+            return request, reply
+        ticket = self._new_id()
+        self._clients[ticket] = has_left
+
+        def close(result: PutResult | Failure) -> None:
+            del self._clients[ticket]
+            reply(result)
+
+        return replace(request, origin_node=ticket), close
+
+    def open(self, asked: PutRequest, reply: PutReply, timeout_ms: int) -> tuple[PutRequest, PutReply]:
+        """Begin an attempt, unless `asked` already belongs to one. Returns the request with the attempt's id, and a
+        `reply` that tries to resolve an unknown outcome."""
+        if asked.origin_node in self._attempts or not self._needs_prepare(asked):
+            return asked, reply
+        has_left = (lambda: False) if asked.origin_node is None else self._clients.get(asked.origin_node)
+        if has_left is None:  # The client was already answered. No attempt is registered, so nothing can be taken.
+            return asked, reply
+        node, origin_node = self._node, self._new_id()
+        request = replace(asked, origin_node=origin_node)
+        attempt = self._attempts[origin_node] = Attempt(
+            request, has_left, node.ports.clock.monotonic_ms(), node.view.ring
+        )
+
+        def close(result: PutResult | Failure) -> None:
+            del self._attempts[origin_node]
+            if isinstance(result, PutResult):
+                reply(result)
+            else:
+                run(self._recover(attempt, result, asked, timeout_ms), reply)
+
+        return request, close
+
+    async def _recover(
+        self, attempt: Attempt, failure: Failure, asked: PutRequest, timeout_ms: int
+    ) -> PutResult | Failure:
+        """Handle a failed attempt. If its outcome is unknown, retry it, or after a prepare find out what it took."""
+        node, prepared = self._node, attempt.prepared
+        if failure.kind != "unknown" and (prepared is None or failure.code is not Code.KEEPS_CHANGING):
+            return failure
+        if prepared is None:
+            if asked.timeout_ms or node.ports.clock.monotonic_ms() >= attempt.since_ms + timeout_ms * 2 / 3:
+                return Failure("unavailable", _NOT_PREPARED, failure.missing)
+            # The retry has an explicit timeout, which makes it the last.
+            return await Wait[PutResult | Failure](partial(node.put, replace(asked, timeout_ms=timeout_ms)))
+        node.ports.count("takes_in_doubt")
+        result = await InDoubtTake(node, self._completions, attempt).resolve()
+        if result is None:
+            log.error("could not learn the outcome of a pop or GETDEL of %r; its error has the data", asked.key[:128])
+            result = _UNRESOLVED
+        if isinstance(result, Failure) and result.kind == "unknown":
+            # A client that has closed only its sending side can still read this error.
+            return replace(result, taken=_taken(asked.changes, prepared.outcomes))
+        return result
+
+    def _needs_prepare(self, request: PutRequest) -> bool:
+        return takes_data(request.changes) and not self._node.view.bucket(request.bucket).serialised
+
+    def _new_id(self) -> OriginNode:
+        self._last += 1
+        return OriginNode(self._node.ports.number, self._node.storage.epochs.born, self._last)
+
+    def can_resolve(self, request: PutRequest) -> bool:
+        """True if this node can learn the outcome of `request` without its coordinator."""
+        return request.origin_node in self._attempts and takes_data(request.changes)
+
+    def accept(self, origin_node: OriginNode, prepared: Prepared) -> bool:
+        """Accept a prepare. False if the client has its reply or has disconnected: nothing may be removed."""
+        attempt = self._attempts.get(origin_node)
+        if attempt is None or attempt.has_left():
+            return False
+        attempt.prepared = prepared
+        return True
+
+    def _on_prepare(self, member: int, message: TakePrepare, age_ms: float) -> None:
+        if any(origin_node.member != self._node.ports.number for origin_node, _ in message.takes):
+            raise PeerError("a peer sent a prepare for another node's pop")
+        if len(message.versions) != len(message.takes):
+            raise PeerError("a peer sent a prepare without the versions that it takes")
+        sides = [tuple(side) for side in message.sides]
+        accepted = [
+            origin_node
+            for (origin_node, outcomes), take in zip(message.takes, message.versions, strict=True)
+            if self.accept(origin_node, Prepared(outcomes, take, sides))
+        ]
+        self._node.peers.send(member, TakePrepareReply(message.id, accepted))
+
+
+def _taken(changes: tuple[Change, ...], outcomes: tuple[Outcome, ...]) -> tuple[bytes, ...]:
+    """The data for `Failure.taken`: the value, the members, or each member followed by its score."""
+    if changes[0].action == EXCHANGE:
+        return (outcomes[0],) if isinstance(outcomes[0], bytes) else ()
+    taken: list[bytes] = []
+    for change, outcome in zip(changes, outcomes, strict=False):
+        if outcome:
+            taken.append(change.name[1:])
+        if isinstance(outcome, bytes) and len(outcome) == 8:
+            taken.append(repr(score_in(outcome)).removesuffix(".0").encode())
+    return tuple(taken)

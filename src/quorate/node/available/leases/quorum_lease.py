@@ -1,0 +1,482 @@
+"""The quorum lease: `QuorumLease` acquires and ends it, and a `Grantor` on each replica grants it.
+
+APPEND, RENAME, TTL changes and *takes* (pops, GETDEL) all use this lease; `replica.lease_table` explains its
+guarantees. A take is *in doubt* if it may have removed data that its client has not received (`values.crdt.takes`).
+
+Grants carry the replicas' digests. If those agree, the holder needs no read, so a lease usually adds no round trip. If
+the holder finishes after the lease has expired, it asks the replicas whether another node took it over meanwhile.
+
+Without a majority there is no lease, and the caller decides whether to continue.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
+from typing import ClassVar, Final
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.base.steps import Wait
+from quorate.dynamo.quorum.replica import is_current
+from quorate.dynamo.ring.buckets import majority
+from quorate.dynamo.ring.view import Placement
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS, TIME_MAX
+from quorate.dynamo.versions.record import Record
+from quorate.net.messages import ABSENT_DIGEST, NO_PREVIOUS, Status
+from quorate.node.available.leases.messages import LeaseAsk, LeaseEnd, LeaseReply
+from quorate.node.common.context import NodeContext
+from quorate.replica.lease_table import FIRST_REGION_ROUND_TRIPS, HOLD_MS, TAKE, Grant, LeaseTable
+from quorate.replica.retries.deduplication import attempts_in_doubt, siblings_in
+
+HOLD_MAX_MS: Final = 5_000
+ROUND_TRIPS: Final = 4
+"""The number of round trips that a lease lasts in addition to `HOLD_MS`."""
+ASK_AGAIN_MS: Final = 5
+REFUSED_WAIT_MS: Final = 20
+"""How long to wait for the other replicas after one has refused the lease."""
+SILENT_ROUNDS_MAX: Final = 2
+"""After this many unanswered rounds, a w=1 write goes on without a lease. One round is too few, because this node
+itself may have been paused."""
+CONNECTING_MS: Final = 600
+"""A restarted node waits this long for its peers before it continues without a lease."""
+
+_BUSY: Final = Failure("overloaded", "another node is writing or moving this key, and nothing was written", [], 10)
+_TOO_SLOW: Final = Failure("unavailable", "too few replicas of this key answered in time, and nothing was written")
+OVERTAKEN: Final = Failure(
+    "unknown", "the write is stored, but took so long that another node may have written the key without it"
+)
+_NOT_TAKEN: Final = (
+    "two clients could take the same data. Nothing was taken: try again later, or read the data and remove it with "
+    "DEL, SREM or ZREM"
+)
+_NOT_RESET: Final = (
+    "two clients could count the same increments. Nothing was written: try again later, or reset the counter with "
+    "SET, which needs no majority"
+)
+
+_OK: Final = int(Status.OK)
+_NOT_READY: Final = int(Status.NOT_READY)
+_OUTBID: Final = int(Status.OUTBID)
+_REFUSED: Final = int(Status.FENCED)
+
+
+Sides = Sequence[tuple[int, ...]]
+"""Replica sets that must each contribute a majority. There are two while the members change."""
+
+
+def no_majority_to_take(
+    node: NodeContext, replicas: tuple[int, ...], where: str = "", is_reset: bool = False
+) -> Failure:
+    """The error for a take, or a counter's GETSET (`is_reset`), that cannot reach a majority of `replicas`."""
+    text = f"this command needs a majority of the key's replicas{where}, or {_NOT_RESET if is_reset else _NOT_TAKEN}"
+    return node.peers.no_majority(text, replicas)
+
+
+def are_majorities(sides: Iterable[tuple[int, ...]], members: Collection[int]) -> bool:
+    """True if `members` include a majority of each replica set."""
+    for side in sides:  # noqa: SIM110 - a generator is slower
+        if len([member for member in side if member in members]) < majority(len(side)):
+            return False
+    return True
+
+
+def region_replicas(placement: Placement) -> Sides:
+    """The replica sets that grant this region's leases. While replicas change within the region: the old and the
+    new."""
+    return placement.sides if placement.sides and not placement.hands_over else (placement.read_replicas,)
+
+
+def first_region_replicas(placement: Placement) -> Sides:
+    """The replica sets that grant `TAKE` leases: those of the first region that stores the key."""
+    return placement.first_sides or region_replicas(placement)
+
+
+def take_replicas(placement: Placement) -> list[tuple[int, ...]]:
+    """The replica sets that grant the leases of a command that takes data: those of this region and of the first."""
+    return [*region_replicas(placement), *placement.first_sides]
+
+
+class Grantor:
+    """Grants and ends leases on the keys that this node replicates."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self.node = node
+        self._table = LeaseTable()
+        is_new = node.storage.epochs.is_first_start
+        self.restarted_ms = float("-inf") if is_new else node.ports.clock.monotonic_ms()
+        self._table.suspect_all(self.restarted_ms)
+        self._moved_version = 0
+        dispatch = node.peers.dispatch
+        dispatch.register({LeaseAsk: self._on_ask, LeaseEnd: self._on_end, LeaseReply: dispatch.on_reply})
+
+    def _on_ask(self, member: int, message: LeaseAsk, age_ms: float) -> None:
+        if is_current(self.node.parts, member, message, age_ms, LeaseReply):
+            self.node.peers.send(member, self.answer(member, message))
+
+    def answer(self, member: int, message: LeaseAsk) -> LeaseReply:
+        node, key, number = self.node, message.key, message.id
+        if node.read_only_mode.reason or not node.view.serves:
+            return LeaseReply(number, _REFUSED)
+        if (key[0] << 8 | key[1]) in node.bootstrap.held_back:
+            return LeaseReply(number, _REFUSED)  # An old copy was restored here, so writes are refused too.
+        asked_time = message.until - (message.remaining_ms << LOGICAL_BITS)
+        node.storage.hybrid_clock.observe(asked_time, node.ports.clock.wall_ms())
+        now_ms = node.ports.clock.monotonic_ms()
+        asked = Grant(member, number, key, message.mode, message.since_ms, message.until)
+        asked.is_target = message.is_target
+        may_have_granted = now_ms < self.restarted_ms + HOLD_MS and bool(node.view.other_numbers)
+        round_trip_ms = node.peers.patience_ms((member,))
+        if may_have_granted or not self._table.grants(asked, message.remaining_ms, now_ms, round_trip_ms):
+            return LeaseReply(number, _OUTBID)
+        time = node.storage.new_versions.time_after(self._table.expired_until)
+        digest = self.digest_of(key)
+        if digest == NO_PREVIOUS:
+            return LeaseReply(number, _NOT_READY, time, 0, True)
+        return LeaseReply(number, _OK, time, digest, self._needs_completions(asked, now_ms))
+
+    def _needs_completions(self, granted: Grant, now_ms: float) -> bool:
+        """True if an earlier take may be in doubt. A new or restored replica cannot tell, so it assumes so."""
+        node = self.node
+        self._table.suspect_all(node.bootstrap.bootstrapped_ms)
+        if self._moved_version != node.view.moved_version:
+            self._moved_version = node.view.moved_version
+            self._table.suspect_all(now_ms)
+        return self._table.needs_completions(granted, now_ms)
+
+    def digest_of(self, key: bytes) -> int:
+        """The digest of this node's record, or `NO_PREVIOUS` if that record cannot count towards a read quorum."""
+        if self.node.bootstrap.may_lack_writes(key):
+            return NO_PREVIOUS
+        try:
+            stored = self.node.storage.records.read_written(key)
+        except StorageError:
+            return NO_PREVIOUS
+        if stored is None:
+            return ABSENT_DIGEST
+        return NO_PREVIOUS if attempts_in_doubt(Record({}, siblings_in(stored[2]))) else stored[0]
+
+    def _on_end(self, member: int, message: LeaseEnd, age_ms: float) -> None:
+        reply = self.end(member, message)
+        if message.id:
+            self.node.peers.send(member, reply)
+
+    def end(self, member: int, message: LeaseEnd) -> LeaseReply:
+        node = self.node
+        node.storage.hybrid_clock.observe(message.time, node.ports.clock.wall_ms())
+        lasted = self._table.end(member, message.number, message.is_in_doubt, node.ports.clock.monotonic_ms())
+        return LeaseReply(message.id, _OK if lasted else _OUTBID)
+
+
+class QuorumLease:
+    """A lease on one key, at the node that holds or requests it.
+
+    `mode` decides which other leases it excludes. A majority of each replica set must grant it. `replicas` returns
+    those sets, and is called for each round because the ring may change.
+    """
+
+    reply_kinds: ClassVar[tuple[type, ...]] = (LeaseReply,)
+
+    def __init__(
+        self,
+        grantor: Grantor,
+        key: bytes,
+        mode: int,
+        hold_ms: int = HOLD_MS,
+        replicas: Callable[[Placement], Sides] = region_replicas,
+    ) -> None:
+        self._grantor = grantor
+        self._node = node = grantor.node
+        self.is_held = False
+        self.refusal: Failure | None = None
+        """Why the lease is not held. It is None if no majority is reachable."""
+        self.needs_completions = False
+        """True if an earlier lease may have left a take in doubt (`values.crdt.takes`)."""
+        self.is_in_doubt = False
+        """True if ending this lease now may leave a take in doubt."""
+        self.is_target = False
+        """True if the lease is for the destination key of a command such as RENAME (`Grant.is_target`)."""
+        self._key = key
+        self._mode = mode
+        self._replicas = replicas
+        self._least_ms = hold_ms
+        self._since_ms = node.ports.clock.wall_ms()
+        self._done: Callable[[], None] | None = None
+        """The callback of the caller that waits for the lease to be acquired or ended."""
+        self._is_ending = False
+        self._is_invalid = False
+        self._insists = False
+        """True once the lease for a write with w>1 has timed out. From then on, even suspected replicas are asked,
+        until the deadline."""
+        self._ends_ms = self._asked_ms = 0.0
+        self._hold_ms = self._version = self._until = self._after = self._contact_ms = self._silent_rounds = 0
+        self._time = 0
+        """The HLC time of the last request. Each replica that received it has advanced its clock past it."""
+        self._id = 0
+        """The id of the request in flight."""
+        self._number = 0
+        """The id of the request that the replicas have granted."""
+        self._sides: Sides = ()
+        self._asked: list[int] = []
+        self._awaited: list[int] = []
+        self._refusing: list[int] = []
+        self._granted: dict[int, int] = {}
+        """The digest that each granting member has reported, or `NO_PREVIOUS`."""
+
+    # Acquiring the lease.
+
+    def acquire(self, timeout_ms: int, done: Callable[[], None]) -> None:
+        """Call `done` when the lease is held or refused, within two thirds of `timeout_ms`. A lease that is already
+        held is released, and requested again for longer."""
+        if self.is_held:
+            self._least_ms = 2 * self._hold_ms
+        self._give_back(self._asked)
+        self._silent_rounds, self.refusal = 0, _TOO_SLOW
+        self._wait(timeout_ms * 2 / 3, done)
+        self._ask()
+
+    def acquired(self, timeout_ms: int) -> Wait[None]:
+        """The form of `acquire` that a coroutine can await."""
+        return Wait(lambda resume: self.acquire(timeout_ms, partial(resume, None)))
+
+    def _ask(self) -> None:
+        node = self._node
+        now_ms, placement = node.ports.clock.monotonic_ms(), node.view.placement_of(self._key)
+        self._sides = self._replicas(placement)
+        members = self._reachable(placement)
+        is_cut_off = not are_majorities(self._sides, members) or (
+            self._silent_rounds >= SILENT_ROUNDS_MAX and not self._insists
+        )
+        if is_cut_off and now_ms >= self._grantor.restarted_ms + CONNECTING_MS:
+            self.refusal = None
+            self._finish()
+        elif now_ms >= self._ends_ms:
+            self._finish()
+        elif are_majorities(self._sides, members):
+            self._begin_round(members, now_ms)
+        else:
+            self._ask_later()
+
+    def _begin_round(self, members: list[int], now_ms: float) -> None:
+        node, peers, own = self._node, self._node.peers, self._node.ports.number
+        others = [member for member in members if member != own]
+        way_ms = max(peers.patience_ms(others), min([peers.detector.latency_ms(one) for one in others], default=0.0))
+        round_trips = FIRST_REGION_ROUND_TRIPS if self._mode == TAKE else ROUND_TRIPS
+        self._hold_ms = min(self._least_ms + int(round_trips * way_ms), HOLD_MAX_MS)
+        self._version, self._asked_ms, self._is_invalid = node.view.version, now_ms, False
+        self._contact_ms = peers.contact_changed_ms
+        self._time = node.storage.new_versions.time_after(self._after)
+        self._until = min(self._time + (self._hold_ms << LOGICAL_BITS), TIME_MAX)
+        self._number = self._open(members, min(self._hold_ms, self._ends_ms - now_ms))
+        self._asked = members
+        message = LeaseAsk(
+            self._id, self._hold_ms, self._version, self._key, self._mode, self._since_ms, self._until, self.is_target
+        )
+        self._awaited = [member for member in members if member == own or peers.send(member, message)]
+        if own in members:
+            self._note(own, self._grantor.answer(own, message))
+        self._judge()
+
+    def _reachable(self, placement: Placement) -> list[int]:
+        """The members to ask. Suspected members are included if the write would have to go to them."""
+        peers, bucket = self._node.peers, self._node.view.bucket_of(self._key)
+        sides = self._sides
+        members = sides[0] if len(sides) == 1 else tuple(dict.fromkeys([one for side in sides for one in side]))
+        usable = [member for member in members if peers.usable(member)]
+        if are_majorities(self._sides, usable):
+            return usable
+        nodes = len(usable) + len([one for one in placement.fallbacks if peers.usable(one)])
+        if nodes >= bucket.w and not (bucket.strict or self._insists):
+            return usable
+        return [member for member in members if peers.connected(member)]
+
+    def _open(self, members: list[int], remind_ms: float) -> int:
+        self._awaited, self._refusing, self._granted = list(members), [], {}
+        self._id = self._node.peers.requests.open(self, remind_ms)
+        return self._id
+
+    def on_reply(self, member: int, message: LeaseReply) -> None:
+        if member not in self._awaited:
+            return
+        peers, waited_ms = self._node.peers, self._age_ms()
+        peers.detector.on_answer(member, waited_ms)
+        # Ignore a grant that arrives after the lease's duration: another holder may have come and gone.
+        if self._is_ending or waited_ms < self._hold_ms:
+            self._note(member, message)
+            self._judge()
+
+    def _note(self, member: int, reply: LeaseReply) -> None:
+        node, status = self._node, reply.status
+        self._awaited.remove(member)
+        if status in (_OK, _NOT_READY):
+            self._granted[member] = reply.digest if status == _OK else NO_PREVIOUS
+            if not self.is_held:
+                self.needs_completions |= reply.needs_completions
+                node.storage.hybrid_clock.observe(reply.time, node.ports.clock.wall_ms())
+        elif status != _REFUSED:
+            self._refusing.append(member)
+
+    def _judge(self) -> None:
+        if self._done is None:
+            return
+        if are_majorities(self._sides, self._granted):
+            self.is_held, self.refusal = True, None
+            self._finish()
+        elif not are_majorities(self._sides, [*self._granted, *self._awaited]):
+            self._fail_round()
+        elif not self._is_ending and self._is_contended():
+            peers = self._node.peers
+            peers.requests.remind(self._id, REFUSED_WAIT_MS + peers.patience_ms(self._awaited))
+
+    def _is_contended(self) -> bool:
+        return are_majorities(self._sides, [*self._granted, *self._refusing])
+
+    def on_disconnected(self, member: int) -> None:
+        if member in self._awaited:
+            self._awaited.remove(member)
+            self._judge()
+
+    def owed(self) -> Iterable[tuple[int, float]]:
+        return [(member, self._asked_ms) for member in self._awaited]
+
+    def on_silent(self, member: int) -> None:
+        pass
+
+    def on_time(self) -> None:
+        node, waited_ms = self._node, self._age_ms()
+        for member in self._awaited:
+            if waited_ms >= node.ports.options.retry_ms + node.peers.patience_ms((member,)):
+                node.peers.detector.on_timeout(member, waited_ms, self._asked_ms + waited_ms)
+        if self._done is None:
+            node.peers.requests.close(self._id)
+            return
+        if not self._is_contended():
+            self._least_ms, self._insists = 2 * self._hold_ms, node.view.bucket_of(self._key).w > 1
+        self._fail_round()
+
+    def _fail_round(self) -> None:
+        if self._is_ending:
+            self._finish()
+            return
+        if self._is_contended() or (self._refusing and self._age_ms() < HOLD_MS and self._awaited):
+            self._silent_rounds, self.refusal = 0, _BUSY
+        elif self._age_ms() >= HOLD_MS or self._ends_ms > self._node.ports.clock.monotonic_ms():
+            self._silent_rounds += 1  # A round that the deadline cut short does not count.
+        self._give_back([member for member in self._asked if member not in self._refusing])
+        self._ask_later()
+
+    def _ask_later(self) -> None:
+        done = self._done
+
+        def ask() -> None:
+            if self._done is done:
+                self._ask()
+
+        self._node.ports.count("turns_asked_again")
+        self._node.ports.scheduler.call_later(ASK_AGAIN_MS, ask)
+
+    def _wait(self, timeout_ms: float, done: Callable[[], None]) -> None:
+        self._ends_ms, self._done = self._node.ports.clock.monotonic_ms() + timeout_ms, done
+        self._node.load.in_flight += 1
+
+    def _finish(self) -> None:
+        done, self._done = self._done, None
+        if done is not None:
+            self._node.load.in_flight -= 1
+            done()
+
+    def _age_ms(self) -> float:
+        return self._node.ports.clock.monotonic_ms() - self._asked_ms
+
+    # Using the lease.
+
+    def agreed_digest(self, r: int) -> int:
+        """The digest of this node's record if the grants show that `r` replicas hold it, else `NO_PREVIOUS`. More than
+        two grants prove nothing, because the earliest may have been given before the last write."""
+        own, granted = self._node.ports.number, self._granted
+        if not self.is_held or own not in granted or len(self._sides) > 1 or not r <= len(granted) <= 2:
+            return NO_PREVIOUS
+        digest = self._grantor.digest_of(self._key)
+        return digest if all(found == digest for found in granted.values()) else NO_PREVIOUS
+
+    def is_stale(self) -> bool:
+        """True if the lease is held, but must be acquired again before a write."""
+        if not self.is_held:
+            return False
+        is_old = self._age_ms() > self._hold_ms - HOLD_MS / 2
+        return is_old or self._is_invalid or self._version != self._node.view.version
+
+    def meets_present_ring(self) -> bool:
+        """True if this lease still excludes others after a ring change: every majority of the current replicas includes
+        a member that granted it."""
+        present = self._replicas(self._node.view.placement_of(self._key))
+        return any(are_majorities([side], self._granted) for side in present)
+
+    def invalidate(self) -> None:
+        self._is_invalid = True
+
+    def early_time(self) -> int:
+        """The HLC time for a conditional write (`values.plain.conditional_writes`), or 0 if the lease must be requested
+        again.
+
+        If the previous lease expired, the time of the first request may be earlier than the previous holder's write.
+        """
+        return self._time if self.is_held and (self._after or not self.needs_completions) else 0
+
+    def allows(self, time: int, is_conditional: bool = False) -> bool:
+        """True if the write may have this HLC time. Otherwise the lease becomes stale."""
+        if self.is_held and time > (self._time if is_conditional else self._until):
+            self._after, self._is_invalid = time, True
+            return False
+        return True
+
+    # Ending the lease.
+
+    def end(self, timeout_ms: int, done: Callable[[bool], None]) -> None:
+        """End the lease after the write. `done` gets False if another node may have taken it over before."""
+        node, own = self._node, self._node.ports.number
+        # If a peer has come or gone, it may have restarted and forgotten its grant. Then only `HOLD_MS` is certain.
+        certain_ms = self._hold_ms if self._contact_ms == node.peers.contact_changed_ms else HOLD_MS
+        if not self.is_held or self._age_ms() < certain_ms:
+            self.release()
+            done(True)
+            return
+        granted = list(self._granted)
+        self._give_back([member for member in self._asked if member not in granted])
+        self._is_ending, self._asked_ms = True, node.ports.clock.monotonic_ms()
+
+        def on_answered() -> None:
+            lasted = self.is_held
+            self._give_back([])
+            done(lasted)
+
+        self._wait(timeout_ms, on_answered)
+        message = self._end_message(self._open(granted, timeout_ms))
+        self._awaited = [member for member in granted if member == own or node.peers.send(member, message)]
+        if own in granted:
+            self._note(own, self._grantor.end(own, message))
+        self._judge()
+
+    def ended(self, timeout_ms: int) -> Wait[bool]:
+        """The form of `end` that a coroutine can await."""
+        return Wait(partial(self.end, timeout_ms))
+
+    def release(self) -> None:
+        """Give up the lease, or the wait for it, without checking that it was held throughout."""
+        self._give_back(self._asked)
+        self._finish()
+
+    def _end_message(self, number: int) -> LeaseEnd:
+        return LeaseEnd(number, self._number, self._node.storage.new_versions.time_after(0), self.is_in_doubt)
+
+    def _give_back(self, members: list[int]) -> None:
+        node = self._node
+        node.peers.requests.close(self._id)
+        self.is_held, self._asked = False, []
+        if members:
+            message = self._end_message(0)
+            for member in members:
+                if member == node.ports.number:
+                    self._grantor.end(member, message)
+                else:
+                    node.peers.send(member, message)

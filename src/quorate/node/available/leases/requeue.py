@@ -1,0 +1,102 @@
+"""Puts popped members back if their client did not receive them. Used by a node that cannot store the key itself.
+
+That node is outside the bucket's regions, is no replica of a `strict` bucket, or has a failed disk. It must not forward
+the write: a retry could arrive after another client's pop, and so deliver a member twice.
+
+Instead it builds a record in memory, under a new actor, and sends that to the replicas
+(`node.common.parts.cross_region`). Receiving the same record again has no effect, even after a pop. The record has the
+time and TTL that the key had when it was last read.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base import limits
+from quorate.base.errors import Overloaded
+from quorate.base.failure import Failure
+from quorate.dynamo.requests import PutResult
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, encode_record
+from quorate.net.waits import pause
+from quorate.node.common.context import NodeContext
+from quorate.values.crdt.writes import ElementWrite
+from quorate.values.elements.elements import EXPIRY
+from quorate.values.requests import PutRequest
+from quorate.values.versions.write_rules import Rules
+
+_PART_MEMBERS: Final = 1_000
+"""The most members in one record. A larger one would hold up the event loop."""
+_ATTEMPT_MS: Final = 2_000
+_RETRY_MS: Final = 200
+_NOT_STORED: Final = Failure("unknown", "no majority of the key's replicas has confirmed the write")
+
+
+class Requeuer:
+    """Sends requeued members to their replicas, and retries until a majority has them."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._in_flight = 0
+
+    async def put(self, key: bytes, request: PutRequest) -> PutResult | Failure:
+        """Put back the members in `request.changes`, whose last entry may set the TTL. The result has no command
+        replies."""
+        changes, clock = request.changes, self._node.ports.clock
+        began_ms, ttl_ms = clock.monotonic_ms(), self._node.view.bucket_of(key).ttl_ms
+        if ttl_ms and not request.expiry_ms:  # Fix the expiry now, so all parts of the write share it.
+            request = replace(request, expiry_ms=clock.wall_ms() + ttl_ms)
+        members, ttl = (changes[:-1], changes[-1:]) if changes[-1].name == EXPIRY else (changes, ())
+        kept = self._node.storage.hints.in_memory
+        # Block the purge of the key's tombstones, or a retry could bring back members that were popped since.
+        kept[key] += 1
+        self._in_flight += 1
+        try:
+            for at in range(0, len(members), _PART_MEMBERS):
+                part = replace(request, changes=members[at : at + _PART_MEMBERS] + ttl)
+                if not await self._put_part(key, part, began_ms):
+                    return _NOT_STORED
+        finally:
+            self._in_flight -= 1
+            kept[key] -= 1
+            if not kept[key]:
+                del kept[key]
+        return PutResult(EMPTY_CONTEXT, 0)
+
+    async def _put_part(self, key: bytes, request: PutRequest, began_ms: float) -> bool:
+        view, body = self._node.view, b""
+        while view.serves and not (view.bucket_of(key).serialised or view.is_retired(key)):
+            body = body or self._record(request)
+            placement = view.placement_of(key)
+            if body and await self._send(key, body, placement.other_read_replicas):
+                for write_replicas in placement.far:  # If this fails, anti-entropy delivers the record.
+                    await self._send(key, body, write_replicas)
+                return True
+            if not self._may_go_on(began_ms):
+                break
+            await pause(self._node.ports, _RETRY_MS)
+        return False
+
+    def _may_go_on(self, began_ms: float) -> bool:
+        most_ms = limits.REQUEUE_MS_MAX if self._in_flight > limits.ABANDONED_POPS_MAX else limits.ABANDONED_POP_MS_MAX
+        return self._node.ports.clock.monotonic_ms() - began_ms < most_ms
+
+    def _record(self, request: PutRequest) -> bytes:
+        """Encode the members as a record by a new actor. Empty if the node cannot create an actor yet."""
+        node = self._node
+        try:
+            actor = node.storage.epochs.mint()
+        except Overloaded:
+            return b""
+        time = (request.context or EMPTY_CONTEXT).time + 1
+        write = ElementWrite(None, actor, time, node.ports.clock.wall_ms(), Rules())
+        write.apply(request.changes)
+        if not write.event.own:
+            write.event.expiry_ms, write.event.restarts_ttl = request.expiry_ms, False
+        return encode_record(write.result())
+
+    async def _send(self, key: bytes, body: bytes, write_replicas: tuple[int, ...]) -> bool:
+        node = self._node
+        timeout_ms = _ATTEMPT_MS + int(2 * node.peers.patience_ms(write_replicas))
+        return await node.cross_region.store_on_majority(key, body, write_replicas, timeout_ms)

@@ -1,0 +1,24 @@
+"""Assembles the parts of this folder for one node."""
+
+from __future__ import annotations
+
+from quorate.node.available.leases.completions import Completions
+from quorate.node.available.leases.first_region import FirstRegion
+from quorate.node.available.leases.move_locks import MoveLocks
+from quorate.node.available.leases.origin_nodes import OriginNodes
+from quorate.node.available.leases.quorum_lease import Grantor
+from quorate.node.available.leases.requeue import Requeuer
+from quorate.node.common.context import NodeContext
+
+
+class Leases:
+    """One node's state for leases, move locks and pops. Creating it registers their message handlers."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self.node = node
+        self.grantor = Grantor(node)
+        self.completions = Completions(node)
+        self.first_region = FirstRegion(self.grantor, self.completions)
+        self.locks = MoveLocks(self.first_region)
+        self.origin_nodes = OriginNodes(node, self.completions)
+        self.requeuer = Requeuer(node)

@@ -1,0 +1,121 @@
+"""Lets a write to a counter or collection wait for concurrent puts of the same key.
+
+A put is *open* until its coordinator has replied. Until then it may send a *second round*, which removes counter or
+collection elements that it had missed (`values.plain.second_round`). An increment that read those elements meanwhile
+could return a result that fits no order of the commands. So the write reads the key from the put's coordinator, which
+answers when its puts of that key have ended. Puts never wait for this read, so there is no deadlock.
+
+If that node is unreachable or slow, the write assumes that the put has ended, because the bucket must stay writable.
+
+Repeating the increment after the put would not work: if a GETSET had already returned it, it would count twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from quorate.base.keyspace import split_storage_key
+from quorate.base.steps import Wait
+from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.quorum.messages import Read, ReadReply
+from quorate.dynamo.quorum.put_batches import BatchedPut, PutBatch
+from quorate.dynamo.quorum.put_operation import PutOperation
+from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS, FLAG_REPLACES_ALL
+from quorate.net.dispatch import Handler
+from quorate.net.messages import Status
+from quorate.node.available.merging.put import ElementPut
+from quorate.node.common.context import NodeContext
+from quorate.values.crdt.messages import ReadAfterPuts
+
+_TIME_SHARE: Final = 4
+"""A wait takes at most a quarter of the time that the write has left."""
+
+
+class _Watched:
+    """Wraps a put's callback so that it also calls `watchers`. Only puts that a write waits for are wrapped, so the
+    others pay nothing."""
+
+    def __init__(self, callback: Callable[[Any], None]) -> None:
+        self._callback = callback
+        self.watchers: list[Callable[[], None]] = []
+
+    def __call__(self, result: Any) -> None:
+        try:
+            self._callback(result)
+        finally:
+            for watcher in self.watchers:
+                watcher()
+
+
+def _watched(callback: Callable[[Any], None], watcher: Callable[[], None]) -> _Watched:
+    watched = callback if isinstance(callback, _Watched) else _Watched(callback)
+    watched.watchers.append(watcher)
+    return watched
+
+
+def _in_first_round(node: NodeContext, key: bytes) -> list[PutOperation | BatchedPut]:
+    """This node's puts of `key` that are in their first round. A put in its second round needs no wait, because it has
+    already stored its result on this node."""
+    puts: list[PutOperation | BatchedPut] = []
+    for one in node.peers.requests.pending.values():
+        if isinstance(one, PutOperation):
+            if one.key == key and (one.waits or not one.tally.decided):
+                puts.append(one)
+        elif isinstance(one, PutBatch):
+            waiting = [put for put in one.requests if put.is_waiting and put.job.key == key]
+            puts += [put for put in waiting if isinstance(put, BatchedPut) and put not in puts]
+    # Keep only the puts that can remove a counter or a collection's elements, such as SET and DEL.
+    return [put for put in puts if put.flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS)]
+
+
+def _after_own_puts(node: NodeContext, key: bytes, limit_ms: int, then: Callable[[None], None]) -> None:
+    """Call `then` once: when this node's open puts of `key` have ended, or after `limit_ms`."""
+    puts = _in_first_round(node, key)
+    left = len(puts)
+
+    def end(count: int) -> None:
+        nonlocal left
+        is_last, left = 0 < left <= count, left - count
+        if is_last:
+            then(None)
+
+    for put in puts:
+        put.reply = _watched(put.reply, partial(end, 1))
+        # A put that needs a second round calls `on_conflicts` instead of `reply`, so watch both.
+        if isinstance(put, ElementPut) and put.on_conflicts is not None:
+            put.on_conflicts = _watched(put.on_conflicts, partial(end, 1))
+    if puts:
+        node.ports.scheduler.call_later(limit_ms, partial(end, left))
+    else:
+        then(None)
+
+
+def on_read(node: NodeContext, read: Handler, member: int, message: ReadAfterPuts, age_ms: float) -> None:
+    """Handle a `ReadAfterPuts`: wait for this node's open puts, then call `read`, the handler of `Read`."""
+
+    def answer(_: None) -> None:
+        if split_storage_key(message.key)[0] in node.bootstrap.held_back:
+            node.peers.send(member, ReadReply(message.id, Status.NOT_READY))
+        else:
+            read(member, Read(message.id, message.remaining_ms, message.ring_version, message.key, True), age_ms)
+
+    _after_own_puts(node, message.key, message.remaining_ms, answer)
+
+
+async def records_after(node: NodeContext, key: bytes, writers: list[int], left_ms: int) -> list[bytes]:
+    """Wait until the members `writers` have finished their puts of `key`. Returns the records of those that are
+    replicas of the key, except this node."""
+    peers, view = node.peers, node.view
+    limit_ms = max(1, min(int(node.ports.options.retry_ms), left_ms // _TIME_SHARE))
+    if peers.own_number in writers:
+        await Wait[None](partial(_after_own_puts, node, key, limit_ms))
+    asked = [one for one in view.placement_of(key).write_replicas if one in writers and one != peers.own_number]
+    version = view.version
+    question = partial(ReadAfterPuts, remaining_ms=limit_ms, ring_version=version, key=key)
+    bodies = []
+    for member, answer in (await answers(peers, list(filter(peers.usable, asked)), question, limit_ms)).items():
+        if answer.status == Status.OK and await node.storage.pages.fetched(member, key, answer.body):
+            bodies.append(answer.body)
+    return bodies if view.version == version else []

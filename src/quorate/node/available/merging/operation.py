@@ -1,0 +1,477 @@
+"""Coordinates a write of elements (hashes, sets, counters) in an always-writable bucket.
+
+At most one write runs for each key. Requests that arrive during it wait, and then become one write (an *event*), so a
+busy counter costs one record for many commands.
+
+The operation is a loop of attempts. An attempt computes the write from the local record and sends it, unless it needs
+one of these steps first. After the step, the next attempt begins.
+
+- *Lease*: a command that edits or pops the old value needs the key's lease, a timed lock that a majority of replicas
+  grants. Without a majority, the requests that depend on the lease fail (`node.available.leases.lease_rules`).
+- *Read*: the coordinator reads other replicas, because it may have missed an acknowledged write. Increments of a key
+  that it keeps writing skip the read, and so do assignments and DEL at the first replica. Replicas then report any
+  missed writes, and a *second round* corrects the write (`values.crdt.missed_writes`).
+- *Open puts*: a write that meets a racing put waits for it to end (`node.available.merging.open_puts`).
+- *Pages*: a very large write, or a pass over a large collection, is computed in steps.
+- *Prepare*: a pop or GETDEL is stored only after the client's node has received the data
+  (`node.available.leases.handover`).
+
+A request that changes nothing is answered only when W nodes hold what it has read. Otherwise it might report a member
+as gone because of a write that only one node has, and that was never acknowledged.
+
+The steps are callbacks rather than a coroutine, because most writes need none and must not pay for one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from quorate.base.errors import CallerError, Overloaded, PeerError, StorageError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import key_hash, split_storage_key
+from quorate.base.steps import run
+from quorate.dynamo.quorum.get_operation import GetOperation
+from quorate.dynamo.quorum.messages import Conflict
+from quorate.dynamo.quorum.put_plan import PutPlan
+from quorate.dynamo.requests import GetResult, PutResult
+from quorate.dynamo.ring.buckets import majority
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.store.records import Previous
+from quorate.dynamo.versions.record import Record, record_of_peer
+from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS
+from quorate.net.messages import NO_PREVIOUS
+from quorate.node.available.leases.lease_rules import (
+    Refusal,
+    edits_without_majority,
+    refusal_without_lease,
+    takes_without_majority,
+)
+from quorate.node.available.leases.quorum_lease import OVERTAKEN, QuorumLease, are_majorities, no_majority_to_take
+from quorate.node.available.merging.open_puts import records_after
+from quorate.node.available.merging.pending_write import MISSED, PendingWrite
+from quorate.node.available.merging.put import ElementPut, put_of
+from quorate.node.available.plain.put import (
+    WITHOUT_CONFLICTS,
+    are_out_of_reach,
+    element_coordinator,
+    lacks_replica,
+    witnesses_for,
+)
+from quorate.node.common.buckets.live_buckets import RETIRED
+from quorate.node.common.pages.incremental_writes import precompute, select
+from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.requests.rules import rules_of
+from quorate.storage.commit_queue import no_waiter
+from quorate.values.crdt.missed_writes import need_no_read, put_writers
+from quorate.values.crdt.removals import is_targeted
+from quorate.values.elements.changes import ADD, ASSIGN, is_long, keeps_expiry
+from quorate.values.leased_writes import is_of_move, needs_lease
+from quorate.values.pages.selections import LongSelection
+from quorate.values.plain.results import written_context
+
+_BROKEN: Final = "an internal error has ended the write; the log has more"
+_NOT_KEPT: Final = "this node cannot store what the others hold"
+_NOT_SPREAD: Final = "too few replicas have stored the earlier writes of this key in time, and nothing was written"
+_RING_CHANGED: Final = "the ring changed while the key was being read, and no time was left to begin again"
+_STORED: Final = "the write is stored, and could not be compared with what other replicas hold"
+
+
+class ElementOperation(PendingWrite):
+    def advance(self, after_step: Callable[[Any], None] | None = None, result: Any = None) -> None:
+        """Make attempts until one has sent the write, begun a step or ended the operation.
+
+        This is the callback of every step. `after_step(result)` runs first, and may fail some requests, or all.
+        """
+        try:
+            if after_step is not None and self._requests:
+                after_step(result)
+            while self._requests and self._attempt():
+                pass
+        except Exception:  # End the operation even after a bug, or later writes of this key would wait forever.
+            self._fail(Failure("unknown", _BROKEN))
+            raise
+
+    def _attempt(self) -> bool:
+        """Make one attempt. Returns True if it has dropped some requests, and the others should try again
+        immediately."""
+        node, key = self._node, self._key
+        partition, name, _ = split_storage_key(key)
+        bucket = node.view.bucket(name)
+        if bucket.serialised:  # The bucket has changed to `conflicts=none` since the requests were queued.
+            self._fail(Failure("unavailable", WITHOUT_CONFLICTS))
+            return False
+        if node.view.has_bucket_epochs and self._path.live_buckets.ends(key, self._requests):
+            self._fail(Failure("unavailable", RETIRED))
+            return False
+        placement = bucket.placements[partition]
+        strict = bucket.is_strict(placement) or any(one.request.strict for one in self._requests)
+        plan = node.coordinator.plan(bucket, placement, self._w(), strict)
+        if not isinstance(plan, PutPlan):
+            self._fail(plan)
+            return False
+        is_cut_off = (plan.unusable or not placement.coordinates) and not (strict or self._held)
+        self._unwitnessed = self._targeted_without_replicas(bucket, placement) if is_cut_off else None
+        return not self._awaits_lease() and self._apply(bucket, placement, plan)
+
+    def _targeted_without_replicas(self, bucket: BucketView, placement: Placement) -> list[WaitingRequest]:
+        node = self._node
+        return [
+            one
+            for one in self._requests
+            if is_targeted(one.request.changes)
+            and are_out_of_reach(node, witnesses_for(node, one.request, bucket, placement, self._key, one.w), placement)
+        ]
+
+    def _apply(self, bucket: BucketView, placement: Placement, plan: PutPlan) -> bool:
+        """Compute and send the new record, or begin the step that must come first. Returns True to try again now."""
+        node, key = self._node, self._key
+        has_read = self._is_current or self._read_failure is not None
+        is_first = placement.read_replicas[0] == node.ports.number
+        self._usual_coordinator = 0 if is_first else element_coordinator(node, placement)
+        # `completes` is true if a second round can correct this write. Even after a read it may have to, since the read
+        # may have failed.
+        completes = need_no_read(self._changes, is_first or has_read)
+        if not has_read and (not completes or node.bootstrap.may_lack_writes(key)):
+            self._read(bucket, placement)
+            return False
+        rules = rules_of(node, bucket, placement)
+        try:
+            found = self._merged(node.coordinator.local_record(key, placement, plan), self._read_records)
+            if key in node.storage.arrivals.raced and (writers := self._open_put_writers(found[0])):
+                self._wait_for_puts(writers)
+                return False
+            if is_long(self._changes[0]) and (incremental := self._incremental_write(found, rules)):
+                then = partial(self.advance, self._after_pages)
+                precompute(node, self._pages, incremental, rules, self._requests[0], then)
+                return False
+            record, marker = self._completed(found, rules) if self._held else self._changed(found, rules, completes)
+        except Overloaded as error:
+            self._fail(Failure("overloaded", str(error), [], error.retry_after_ms))
+            return False
+        except (StorageError, CallerError) as error:
+            return self._on_error(error)
+        if self._barred_resets:
+            self._drop_resets(self._barred_resets, placement)
+            return True
+        if self._unwitnessed and has_read and (missing := self._missing_targets()):
+            self._refuse((missing, lacks_replica(node, placement)))
+            return True
+        if self._handover is not None and self._handover.prepares.are_due:
+            self._prepare(bucket, placement, plan, found)
+        elif record is not None:
+            self._send(bucket, placement, plan, found[2], record, marker)
+        else:
+            self._confirm(bucket, placement, plan, found)
+        return False
+
+    def _confirm(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous) -> None:
+        """Finish a write that changes nothing. Reply once `found` includes all acknowledged writes, and W nodes hold
+        it."""
+        record, marker, digest = found
+        if failure := Failure("unknown", MISSED) if self._held else self._read_failure:
+            self._fail(failure)
+        elif not self._is_current:
+            self._read(bucket, placement)
+        elif record is None or self._replicated_digest == digest:
+            self._answer(PutResult(written_context(record, key_hash(self._key)), 0))
+        else:
+            self._send(bucket, placement, plan, digest, record, marker)
+
+    def _after_pages(self, failure: Failure | None) -> None:
+        if failure is not None:
+            self._fail(failure)
+
+    def _wait_for_puts(self, writers: list[int]) -> None:
+        run(
+            records_after(self._node, self._key, writers, self._left_ms()), partial(self.advance, self._after_open_puts)
+        )
+
+    def _after_open_puts(self, bodies: list[bytes]) -> None:
+        view, key = self._node.view, self._key
+        records, bucket = self._node.storage.records, view.bucket_of(key)
+        try:
+            for body in bodies:
+                if self._held:
+                    self._held.append(record_of_peer(body))
+                elif view.placement_of(key).coordinates:
+                    records.merge(key, body, bucket.last_write_wins, False, no_waiter, None)
+        except (StorageError, PeerError) as error:
+            self._fail(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
+
+    def _prepare(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous) -> None:
+        """Have a majority store `found`, then send the popped data to the nodes that the clients are connected to. If
+        this node fails, those nodes finish the removal, which works only for data that the other replicas hold."""
+        record, marker, digest = found
+        if record is None or self._replicated_digest == digest:
+            self._send_prepares()
+        else:
+            self._send(bucket, placement, plan, digest, record, marker)
+
+    def _send_prepares(self) -> None:
+        assert self._handover is not None
+        self._handover.prepares.send(-(-self._left_ms() // 2), partial(self.advance, self._refuse))
+
+    def _awaits_lease(self) -> bool:
+        """Start acquiring the key's lease, if the write needs one and holds no valid one. Returns True if it must
+        wait."""
+        lease = self._lease
+        if lease is None:
+            if not any(map(needs_lease, self._changes)):
+                return False
+            lease = self._new_lease()
+        elif self._held or not lease.is_stale():
+            return False
+        self._is_current, self._read_failure, self._replicated_digest = False, None, NO_PREVIOUS
+        self._lacks_majority = False
+        lease.acquire(self._left_ms(), partial(self.advance, self._after_lease, lease))
+        return True
+
+    def _after_lease(self, lease: QuorumLease) -> None:
+        node, key = self._node, self._key
+        if lease.is_held:
+            r = max(node.view.bucket_of(key).properties.r_before_write, self._w(), self._all_replicas())
+            self._replicated_digest = lease.agreed_digest(r)
+            self._is_current = self._replicated_digest != NO_PREVIOUS
+        elif lease.refusal is not None:
+            self._refuse(refusal_without_lease(node, self._requests, lease.refusal))
+        else:
+            self._lose_majority()
+            self._refuse(edits_without_majority(node, key, self._requests))
+
+    def _lose_majority(self) -> None:
+        self._lacks_majority = True
+        self._refuse(takes_without_majority(self._node, self._key, self._requests))
+
+    def _drop_resets(self, resets: list[WaitingRequest], placement: Placement) -> None:
+        """Remove the requests `resets`, which are GETSETs of a counter, from this write. They fail if no majority is
+        reachable. Otherwise they wait for the key's cross-region lease (`node.available.leases.first_region`)."""
+        node, self._barred_resets = self._node, None
+        if self._lacks_majority:
+            self._refuse(
+                (resets, node.load.put_failed(no_majority_to_take(node, placement.read_replicas, is_reset=True)))
+            )
+            return
+        self._drop(resets)
+        if not self._requests:
+            assert self._lease is not None
+            self._lease.release()
+            self._done(self._key)
+        for one in resets:
+            if not one.answered:
+                self._leases.first_region.add(self._key, one)
+
+    def _majority(self, placement: Placement) -> int:
+        """The size of a majority of replicas, or 0 if the write needs none. A write under a lease, including a step of
+        RENAME, needs one so that the next lease holder sees it."""
+        if self._has_lease() or any(map(is_of_move, self._changes)):
+            return majority(len(placement.read_replicas))
+        return 0
+
+    def _all_replicas(self) -> int:
+        """How many replicas a conditional write must read to find every put in flight, or 0 for other writes."""
+        if not (self._reads_all and self._has_lease()):
+            return 0
+        return sum(map(self._node.peers.usable, self._node.view.placement_of(self._key).read_replicas))
+
+    def _on_error(self, error: StorageError | CallerError) -> bool:
+        """Handle an error from computing the record. Returns True if the remaining requests should try again."""
+        if isinstance(error, LongSelection):
+            select(self._node, error, self._ends_ms, partial(self.advance, self._after_pages))
+            return False
+        if isinstance(error, CallerError):
+            self._refuse((self._blamed(), Failure("caller", str(error))))
+            return True
+        self._node.storage.pages.restore(error)
+        self._fail(Failure("unavailable", f"this node's disk failed: {error}"))
+        return False
+
+    def _refuse(self, refusal: Refusal | None) -> None:
+        """Fail some requests. If none is left, the operation ends."""
+        if refusal is None:
+            return
+        refused, failure = refusal
+        if len(refused) == len(self._requests):
+            self._fail(failure)
+            return
+        self._drop(refused)
+        for one in refused:
+            one.answer(failure)
+
+    def _send(
+        self, bucket: BucketView, placement: Placement, plan: PutPlan, replaced: int, record: Record, marker: int
+    ) -> None:
+        """Have W nodes store `record`. `replaced` is the digest of this node's current record."""
+        needed, requests = self._majority(placement), self._requests
+        w = max(self._w(), needed) if placement.sides else self._w()
+        previous = NO_PREVIOUS if self._held else replaced
+        put = put_of(self._node, bucket, placement, plan, self._key, record, previous, w, self._left_ms(), self._on_put)
+        put.push, put.element_coordinator = self._push, self._usual_coordinator
+        self._ask_for_missed_writes(put)
+        witnessed = [one for one in requests if one not in self._unwitnessed] if self._unwitnessed else requests
+        put.require_witnesses([] if plan.strict or self._held else witnessed, needed)
+        if len(requests) == 1 and self._handover is None and not self._held:
+            put.offer_early_result(requests[0])
+        put.start(marker, replaced)
+
+    def _ask_for_missed_writes(self, operation: ElementPut) -> None:
+        """Have the replicas report any writes that this write has missed. If the coordinator has read first, only
+        racing puts matter, because they may be ordered before this write."""
+        if not self._is_current:
+            operation.uncertain_copies = int(self._node.bootstrap.may_lack_writes(self._key))
+        elif self._first is not None and not self._held and self._may_follow_puts():
+            self._first.has_read, operation.is_raced = True, self._is_raced
+        else:
+            return
+        operation.flags |= FLAG_CHANGES_ELEMENTS
+        operation.on_conflicts = self._on_conflicts
+
+    def _may_follow_puts(self) -> bool:
+        return self._handover is None and self._changes[0][0].action in (ADD, ASSIGN)
+
+    def _is_raced(self, message: Conflict) -> bool:
+        """True if the replica's record may show a put that this write has missed. Raises `PeerError`."""
+        return bool(self._missed_put_writers(record_of_peer(message.held)))
+
+    def _missed_put_writers(self, held: Record) -> list[int]:
+        """The members of this region that may have coordinated a put that is in `held`, and that this write has
+        missed."""
+        if self._first is None or not held.siblings or not self._may_follow_puts():
+            return []
+        return [one for one in put_writers(held, self._first.sent.clock) if self._node.view.is_near(one)]
+
+    def _w(self) -> int:
+        w = 0
+        for one in self._requests:
+            w = max(w, one.w)
+        return w
+
+    def _on_put(self, result: PutResult | Failure) -> None:
+        is_before_prepares = self._handover is not None and self._handover.prepares.are_due
+        if not isinstance(result, PutResult):
+            self._fail(Failure("unavailable", _NOT_SPREAD, result.missing) if is_before_prepares else result)
+        elif is_before_prepares:
+            self._send_prepares()
+        else:
+            self._answer(result)
+
+    def _on_conflicts(self, conflicts: list[Conflict]) -> None:
+        """Begin the second round: W nodes hold the write, but some have reported writes that this node had missed."""
+        self._node.ports.count("cell_writes_in_two_rounds")
+        try:
+            self._held = [record_of_peer(message.held) for message in conflicts]
+        except PeerError as error:
+            self._fail(Failure("unknown", f"{_STORED}: {error}"))
+            return
+        self._is_current = True
+        if writers := [one for held in self._held for one in self._missed_put_writers(held)]:
+            self._wait_for_puts(writers)
+        else:
+            self.advance()
+
+    def _read(self, bucket: BucketView, placement: Placement) -> None:
+        """Read the writes that were acknowledged before this operation began."""
+        w, left_ms = self._w(), self._left_ms()
+        r = max(bucket.properties.r_before_write, w, self._majority(placement), self._all_replicas())
+        r = min(r + (not placement.coordinates), bucket.n)
+        # A read that needs more nodes than the write gets half the time, so that the write can still run if it fails.
+        get = self._node.new_get(bucket, placement, self._key, r, -(-left_ms // 2) if r > w else left_ms)
+        get.start(partial(self.advance, partial(self._after_read, get)))
+
+    def _after_read(self, get: GetOperation, result: GetResult | Failure) -> None:
+        is_same_ring = self._node.view.version == get.version
+        if isinstance(result, Failure):
+            # A strict write would end as "unknown" while replicas catch up. Refused now, it can be repeated.
+            if result.kind != "unavailable" or self._left_ms() <= 1 or (get.bucket.strict and result.retry_after_ms):
+                self._fail(result)
+            elif self._all_replicas():
+                self._reads_all = False
+                return
+            else:
+                self._continue_unread(result)
+        elif is_same_ring:
+            self._count_answers(get)
+        elif self._left_ms() <= 1:
+            self._fail(Failure("unavailable", _RING_CHANGED))
+        if self._requests and is_same_ring:
+            try:
+                self._keep([get.merged] if get.merged else list(get.tally.bodies.values()), get)
+            except (StorageError, PeerError) as error:
+                self._fail(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
+
+    def _continue_unread(self, failure: Failure) -> None:
+        """Continue the write after a failed read, so that the bucket stays writable. The nodes that store the write
+        will report any writes that it has missed."""
+        self._read_failure = failure
+        # Fail the edits that keep the TTL, such as APPEND. Without the read, they could write back a stale value or
+        # TTL.
+        self._refuse(([one for one in self._requests if keeps_expiry(one.request.changes)], failure))
+        self._lose_majority()
+
+    def _count_answers(self, get: GetOperation) -> None:
+        """Check whether a successful read has reached a majority, and whether W nodes hold what it has found."""
+        self._is_current = True
+        sides, knowing = (
+            [get.placement.read_replicas],
+            [one for one in get.tally.answers if one not in get.tally.incomplete],
+        )
+        if self._lease is not None and self._lease.is_held and not are_majorities(sides, get.tally.answers):
+            # A fallback has answered in place of a replica, so the read may have missed the last lease holder's write.
+            self._lease.invalidate()
+        elif not are_majorities(sides, knowing):
+            self._lose_majority()
+        if len(get.tally.answers) >= self._w() and not get.tally.behind(get.digest):
+            self._replicated_digest = get.digest if get.placement.coordinates else NO_PREVIOUS
+
+    def _keep(self, bodies: list[bytes], get: GetOperation) -> None:
+        """Merge the records that were read into this node's record. Raises `StorageError` or `PeerError`."""
+        records = self._node.storage.records
+        for body in filter(None, bodies):
+            if not get.placement.coordinates:
+                self._read_records.append(record_of_peer(body))
+            elif get.tally.answers.get(self._node.ports.number) != get.digest or not get.merged:
+                records.merge(self._key, body, get.bucket.last_write_wins, False, no_waiter, None)
+
+    def _left_ms(self) -> int:
+        return max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms()))
+
+    def _answer(self, result: PutResult) -> None:
+        self._node.load.measures.puts["ok"] += len(self._requests) - 1
+        if self._handover is None and self._lease is None:
+            self._end(result)
+        else:
+            run(self._end_with_lease(result))
+
+    async def _end_with_lease(self, result: PutResult) -> None:
+        """Store any completion records, and release the lease. If it was lost, outcomes that need it are unknown."""
+        if self._handover is not None:
+            await self._handover.end(self._requests, self._left_ms())
+        if self._lease is not None and not await self._lease.ended(self._left_ms()):
+            for one in self._requests:
+                if needs_lease(one.request.changes):
+                    one.outcome = OVERTAKEN
+        self._end(result)
+
+    def _fail(self, failure: Failure) -> None:
+        if self._held and failure.kind != "unknown":
+            failure = Failure("unknown", f"{_STORED}: {failure.message}", failure.missing)
+        self._end(failure)
+
+    def _end(self, result: PutResult | Failure) -> None:
+        """Answer all requests, and start the key's next operation even if a reply raises an exception."""
+        requests, self._requests = self._requests, []
+        try:
+            if self._lease is not None:
+                self._lease.release()
+            for one in requests:
+                outcome = one.outcome
+                if not isinstance(result, PutResult):
+                    one.answer(result)
+                elif type(outcome) is Failure:
+                    one.answer(outcome)
+                else:
+                    one.answer(PutResult(result.context, result.siblings, outcome))
+        finally:
+            if requests:
+                self._done(self._key)

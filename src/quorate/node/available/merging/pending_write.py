@@ -1,0 +1,300 @@
+"""The state of one write (*event*) of a counter or collection at its coordinator, and the computation of its record.
+
+Nothing here sends a message or waits; `node.available.merging.operation` does. A *second round* corrects a write that
+had missed others (`values.crdt.missed_writes`). A *marker* is the oldest actor that this node may reuse
+(`dynamo.versions.actor`). A *lease* is a timed lock on the key, which a majority of its replicas grants
+(`node.available.leases`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.base.errors import CallerError, WrongType
+from quorate.base.failure import Failure
+from quorate.base.limits import OPEN_PUT_WAITS_MAX
+from quorate.dynamo.store.records import Previous
+from quorate.dynamo.versions.actor import ACTOR_MAX, member_of, remembers
+from quorate.dynamo.versions.record import Record
+from quorate.net.messages import NO_PREVIOUS
+from quorate.node.available.leases.handover import Handover
+from quorate.node.available.leases.lease_rules import (
+    barred_resets,
+)
+from quorate.node.available.leases.quorum_lease import QuorumLease
+from quorate.node.available.leases.service import Leases
+from quorate.node.common.pages.incremental_writes import PRECOMPUTATIONS_MAX
+from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.requests.path import Path
+from quorate.replica.lease_table import WRITE
+from quorate.replica.pages.messages import PagesPush
+from quorate.values.collections.long_writes import adapts
+from quorate.values.collections.partial_records import PartialRecord, RecordWrite
+from quorate.values.crdt.missed_writes import FirstEvent, Reply, last_writer, replies_of
+from quorate.values.crdt.removals import misses_target
+from quorate.values.crdt.taken_versions import shows_increments
+from quorate.values.elements.changes import ADD, ASSIGN, DELETE, EXCHANGE, RAISE, Change
+from quorate.values.elements.elements import EXPIRY
+from quorate.values.expiry.key_epochs import holds_values
+from quorate.values.leased_writes import is_of_move
+from quorate.values.pages.incremental_write import IncrementalWrite
+from quorate.values.pages.layout import is_paged
+from quorate.values.plain.conditional_writes import is_conditional
+from quorate.values.versions.algebra import resolve_last_write_wins
+from quorate.values.versions.write_rules import Rules
+
+MISSED: Final = "the write is stored, but this node had missed other writes of the key, so its result is unknown"
+
+
+class PendingWrite:
+    """The requests that one write serves, and its state. `ElementOperation` inherits from this class, so that each
+    write allocates only one object."""
+
+    def __init__(
+        self, path: Path, leases: Leases, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]
+    ) -> None:
+        self._path = path
+        self._leases = leases
+        self._node = node = path.node
+        self._key = key
+        self._requests = requests
+        self._changes: list[tuple[Change, ...]] = [one.request.changes for one in requests]
+        self._done = done
+        self._pages = node.storage.pages.of(key)
+        self._pages.selections = {}
+        self._push: PagesPush | None = None
+        self._ends_ms = requests[0].ends_ms
+        for one in requests:
+            self._ends_ms = max(self._ends_ms, one.ends_ms)
+        self._first: FirstEvent | None = None
+        """The write as it was first sent, kept for a second round. None if no second round can correct it."""
+        self._held: list[Record] = []
+        """The records that other nodes held before the first round reached them. Empty until the second round."""
+        self._is_current = False
+        """True once this node has every write that was acknowledged before the operation began."""
+        self._read_failure: Failure | None = None
+        self._read_records: list[Record] = []
+        """The records that this node has read from others, if it is a fallback. A replica merges them into its store
+        instead."""
+        self._reads_all = False
+        """True if a conditional write must read all usable replicas. It is cleared if that read fails."""
+        self._usual_coordinator = 0
+        """The replica that normally coordinates this key, or 0 if that is this node."""
+        self._incremental_writes = self._put_waits = 0
+        self._lease: QuorumLease | None = None
+        self._handover: Handover | None = None
+        self._replicated_digest = -1
+        """The digest of a record that W nodes are known to hold."""
+        self._lacks_majority = False
+        """True if the write continues without a lease, or without having read a majority."""
+        self._barred_resets: list[WaitingRequest] | None = None
+        """The counter GETSETs to drop from this write, because they need a majority or a cross-region lease that it
+        lacks."""
+        self._unwitnessed: list[WaitingRequest] | None = None
+        """The removals that go on without enough replicas. Each must find its target here (`values.crdt.removals`)."""
+
+    def _merged(self, found: Previous, others: list[Record]) -> Previous:
+        record, marker, digest = found
+        for other in others:
+            if record is None or not remembers(marker, record.clock, other.clock):
+                marker = 0
+            record = other if record is None else self._node.storage.pages.synced(self._key, record, other)
+            if self._node.view.bucket_of(self._key).last_write_wins:
+                record = resolve_last_write_wins(record, True)
+        return record, marker, digest
+
+    def _changed(self, found: Previous, rules: Rules, completes: bool) -> tuple[Record | None, int]:
+        """Apply the requests to `found`. Returns the new record and its marker. Raises `Overloaded`.
+
+        The record is None if nothing has changed, or if a step of `node.available.merging.operation`, such as a read,
+        must come first. `completes` is True if a second round can correct the write.
+        """
+        if self._handover is not None:
+            self._handover.reset()
+        elif self._lease is not None or any(map(is_of_move, self._changes)):
+            self._handover = Handover(self._leases, self._key, self._lease)
+        if self._removes_nothing(found[0]):
+            return None, 0
+        if not self._is_current and self._read_failure is None and self._needs_read(found[0]):
+            return None, 0
+        storage = self._node.storage
+        stored = None if found[2] == NO_PREVIOUS else storage.records.read(self._key)
+        whole, marker = self._begin_write(found, rules, -1 if stored is None else len(stored[2]))
+        write = whole.elements
+        if self._handover is not None:
+            self._handover.begin(write, found[0], self._pages.incremental, self._requests)
+        has_increments = self._lease is not None and shows_increments(write.event)
+        replies = replies_of(write, self._changes)
+        any_refused = self._set_outcomes(replies)
+        if self._is_too_late(write.event.time):
+            return None, marker
+        if has_increments:
+            placement = self._node.view.placement_of(self._key)
+            self._barred_resets = barred_resets(placement, self._requests, self._lacks_majority)
+        if self._barred_resets or (self._unwitnessed and self._missing_targets()):
+            return None, marker
+        if not write.changed or (any_refused and not self._is_current and self._read_failure is None):
+            return None, marker
+        if self._handover is not None and not self._handover.allows(self._requests):
+            return None, marker
+        record = self._with_stored_pages(whole.result())
+        if completes and not any_refused:
+            self._first = FirstEvent(write, found[0] or Record({}, []), record, replies)
+        return record, marker
+
+    def _missing_targets(self) -> list[WaitingRequest]:
+        """The requests in `_unwitnessed` whose target only the unreachable replicas may hold."""
+        return [
+            one
+            for one in self._unwitnessed or ()
+            if isinstance(one.outcome, tuple) and misses_target(one.request.changes, one.outcome)
+        ]
+
+    def _needs_read(self, record: Record | None) -> bool:
+        """True if the write must first read other replicas, because the local `record` may not show the key's current
+        type.
+
+        A put that replaces a collection normally reaches the collection's coordinator before it is acknowledged. So
+        that node can trust its own record, unless the record holds no collection or a failure has occurred since its
+        last write.
+        """
+        node, peers = self._node, self._node.peers
+        if record is not None and len(record.siblings) > 1 and node.late_attempts.must_ask(self._key, record):
+            return True
+        if self._changes[0] == DELETE:
+            # Read before deleting a large collection: correcting the delete afterwards would read all of its pages.
+            return is_paged(record)
+        if not peers.steady_since:
+            peers.steady_since = node.storage.new_versions.time_after(0)
+        writer = last_writer(record, peers.steady_since)
+        if not writer or self._usual_coordinator:
+            return True
+        return writer != peers.own_number and node.view.is_near(writer)
+
+    def _removes_nothing(self, record: Record | None) -> bool:
+        """True if the key is empty and the requests only remove data. Sets their outcomes, since no write is needed."""
+        if record is not None and holds_values(record):
+            return False
+        for one in self._requests:
+            if not all(change.removes for change in one.request.changes):
+                return False
+            one.outcome = tuple([None if change.action == EXCHANGE else 0 for change in one.request.changes])
+        return True
+
+    def _begin_write(self, found: Previous, rules: Rules, size_bytes: int = -1) -> tuple[RecordWrite, int]:
+        node = self._node
+        paging = (self._pages, node.ports.options.page_fanout)
+        return node.storage.new_versions.change_elements(
+            found, self._changes, rules, paging, size_bytes, self._early_time()
+        )
+
+    def _with_stored_pages(self, record: Record) -> Record:
+        has_pages = is_paged(record) or bool(self._pages.shown)
+        self._push = self._node.storage.pages.commit(self._pages, record) if has_pages else None
+        return record
+
+    def _completed(self, found: Previous, rules: Rules) -> tuple[Record | None, int]:
+        """Run the second round. Returns the new record (None if the replies are unknown) and its marker."""
+        first = self._first
+        if first is None:
+            return None, 0
+        view = self._node.view
+        first.rivals = [member for member in view.other_numbers if not view.is_near(member)]
+        known = self._merged(found, [first.sent, *self._held])
+        records, part = [known[0] or first.sent, first.built_on, first.sent, *self._held], None
+        shown = records
+        if any(map(is_paged, records)):
+            changes = [change for changes in self._changes for change in changes]
+            part = PartialRecord(self._pages, records, changes, ACTOR_MAX, self._node.ports.clock.wall_ms(), rules)
+            shown = part.records
+        write, marker = self._begin_write((shown[0], known[1], known[2]), rules)
+        first.built_on, first.sent = shown[1], shown[2]
+        self._set_outcomes(first.complete(write.elements, self._changes, shown[3:], rules))
+        # Put back the whole records, which were cut to the relevant pages above. The second round may run again.
+        first.built_on, first.sent = records[1], records[2]
+        # No correction is needed. But the replies depend on the other nodes' records, so W nodes must store the merge.
+        if not write.elements.changed:
+            return known[0], known[1]
+        record = write.result() if part is None else part.whole(write.elements, shown[0])
+        return self._with_stored_pages(record), marker
+
+    def _set_outcomes(self, replies: list[Reply]) -> bool:
+        """Give each request its outcome. Returns True if any was refused."""
+        any_refused = False
+        assert len(replies) == len(self._requests)
+        for place, reply in enumerate(replies):
+            one = self._requests[place]
+            if isinstance(reply, CallerError):
+                one.outcome = Failure("wrong type" if isinstance(reply, WrongType) else "caller", str(reply))
+                any_refused = True
+            else:
+                one.outcome = Failure("unknown", MISSED) if reply is None else reply
+        return any_refused
+
+    def _incremental_write(self, found: Previous, rules: Rules) -> IncrementalWrite | None:
+        """Return a task that computes a very large write in short steps, or None if the write needs no further task.
+        Raises `Overloaded`."""
+        if self._held or self._incremental_writes == PRECOMPUTATIONS_MAX:
+            return None
+        node, pages, last = self._node, self._pages, self._pages.incremental
+        record, marker, _ = found
+        new_versions, fanout = node.storage.new_versions, node.ports.options.page_fanout
+        actor = new_versions.actor_of(record, marker, 0 if last is None else last.minted)[0]
+        is_own = last is not None and last.event[0] == actor
+        if last is not None and is_own and (last.builds_on(record) or adapts(pages, last, record, rules, fanout)):
+            return None
+        self._incremental_writes += 1
+        now_ms = node.ports.clock.wall_ms()
+        event = (actor, new_versions.time_of_event(record, now_ms, self._early_time()), now_ms)
+        incremental = IncrementalWrite(record, self._changes[0], event, False)
+        incremental.minted = 0 if actor == marker else actor
+        return incremental
+
+    def _open_put_writers(self, record: Record | None) -> list[int]:
+        """The members to wait for, because they may still be coordinating a concurrent put
+        (`node.available.merging.open_puts`)."""
+        if record is None or self._held or self._lease is not None or self._put_waits == OPEN_PUT_WAITS_MAX:
+            return []
+        if any(map(is_of_move, self._changes)) or not any(one[0].action in (ADD, ASSIGN) for one in self._changes):
+            return []
+        del self._node.storage.arrivals.raced[self._key]
+        self._put_waits += 1
+        return [member_of(actor) for actor in record.clock]
+
+    def _blamed(self) -> list[WaitingRequest]:
+        """Choose the requests to fail when the combined write is refused, for example for resetting too many counters.
+
+        Commands on the whole key, such as DEL, are chosen first, and increments last. The other requests try again.
+        """
+        resets = [one for one in self._requests if one.request.changes[0].action not in (ADD, RAISE)]
+        resets = [one for one in resets if one.request.changes[0].name in (b"", EXPIRY)] or resets
+        return resets if resets and not self._held else self._requests
+
+    def _drop(self, requests: list[WaitingRequest]) -> None:
+        self._requests = [one for one in self._requests if one not in requests]
+        self._changes = [one.request.changes for one in self._requests]
+
+    def _new_lease(self) -> QuorumLease:
+        self._reads_all = any(map(is_conditional, self._changes))
+        self._lease = lease = QuorumLease(self._leases.grantor, self._key, WRITE)
+        return lease
+
+    def _has_lease(self) -> bool:
+        return self._lease is not None and self._lease.is_held
+
+    def _early_time(self) -> int:
+        return self._lease.early_time() if self._lease is not None and any(map(is_conditional, self._changes)) else 0
+
+    def _is_too_late(self, time: int) -> bool:
+        """True if the lease does not allow a write with this HLC time. Call it after `_set_outcomes`."""
+        if self._lease is None:
+            return False
+        is_met = any(type(one.outcome) is tuple and is_conditional(one.request.changes) for one in self._requests)
+        if self._lease.allows(time, is_met):
+            return False
+        self._is_current = False
+        if is_met:
+            # Discard the precomputed result, so that the next attempt checks the condition again.
+            self._pages.incremental = None
+        return True

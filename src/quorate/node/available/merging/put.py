@@ -1,0 +1,177 @@
+"""Replicates the record of a counter or collection after a write to it.
+
+A forwarded write can save one message with an *early result*. The forwarding node is usually a replica, so its copy and
+the coordinator's satisfy w=2. The coordinator sends it the result, and then the record. If that node has missed no
+earlier write, it stores the record, replies to its client, and acknowledges with `Status.ANSWERED`. Otherwise it
+acknowledges as usual, and waits for the normal result.
+
+So the client may already be sending its next write. A *second round*, which corrects a write that has missed others
+(`values.crdt.missed_writes`), could overwrite that one. The coordinator therefore begins no second round until the
+forwarding node has acknowledged without `ANSWERED`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, cast
+
+from quorate.base.failure import Failure
+from quorate.base.keyspace import key_hash
+from quorate.dynamo.quorum.messages import Conflict, ForwardReply
+from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
+from quorate.dynamo.quorum.put_plan import PutPlan
+from quorate.dynamo.requests import PutReply, PutResult
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.versions.record import Record, encode_record
+from quorate.net.messages import NO_PREVIOUS, PeerMessage, PeerReply, Status
+from quorate.node.available.plain.put import ExtendedPut, witnesses_for
+from quorate.node.available.witnesses import Witnesses
+from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.storage.envelope import digest_of
+from quorate.values.crdt.edits import edits_between
+from quorate.values.crdt.messages import EarlyResult, Edit, PartialWrite
+from quorate.values.pages.layout import is_paged
+from quorate.values.plain.results import written_context
+from quorate.values.versions.losers import without_losers
+
+_OK: Final = int(Status.OK)
+_ANSWERED: Final = int(Status.ANSWERED)
+_CONFLICT: Final = int(Status.CONFLICT)
+_UNCERTAIN: Final = int(Status.UNCERTAIN)
+_WANTS_WHOLE: Final = int(Status.WANTS_WHOLE)
+
+
+class Forwarder:
+    """The reply callback of a forwarded request. It sends the result unless the forwarding node already has it."""
+
+    def __init__(self, send: Callable[[int, PeerMessage], bool], member: int, number: int) -> None:
+        self._send = send
+        self.member = member
+        self.number = number
+        self.has_result = False
+
+    def __call__(self, result: Any) -> None:
+        if not self.has_result:
+            self._send(self.member, ForwardReply(self.number, result))
+
+    def send_early(self, write_id: int, result: PutResult) -> bool:
+        return self._send(self.member, EarlyResult(self.number, write_id, result))
+
+
+class ElementPut(ExtendedPut):
+    """A put that sends only the changed bytes of a large record, and may send an early result."""
+
+    edits: tuple[Edit, ...] = ()
+    on_conflicts: Callable[[list[Conflict]], None] | None = None
+    """Runs the second round, in place of the reply, if replicas report writes that the coordinator has missed."""
+    is_raced: Callable[[Conflict], bool] | None = None
+    """Tells whether a conflict that a replica reports needs a second round. Set only for a read-modify-write."""
+    _early: tuple[Forwarder, PutResult] | None = None
+    _may_be_answered = False
+    """True while the forwarding node may have replied to its client."""
+
+    def require_witnesses(self, requests: list[WaitingRequest], majority: int) -> None:
+        """Require acknowledgements from real replicas, not fallbacks: at least `majority`, or more if one of `requests`
+        removes elements and needs more (`values.crdt.removals`)."""
+        node, placement = self.node, self.placement
+        for one in requests:
+            found = witnesses_for(node, one.request, self.bucket, placement, self.key, one.w)
+            if found is not None and (self.witnesses is None or found.needed > self.witnesses.needed):
+                self.witnesses = found
+        if majority > 1 and (self.witnesses is None or self.witnesses.needed < majority):
+            self.witnesses = Witnesses(node, placement, self.key, majority)
+
+    def offer_early_result(self, request: WaitingRequest) -> None:
+        """Arrange an early result, if the put needs only the copies on this node and on the forwarding node."""
+        forwarder: object = request.reply
+        if not isinstance(forwarder, Forwarder) or type(request.outcome) is Failure:
+            return
+        is_plain = (
+            self.witnesses is None and self.tally.joint is None and not (self.uncertain_copies or self._regions_awaited)
+        )
+        is_stored_first = self.plan.own_replica == self.node.ports.number and not self.bucket.synced
+        is_last = self.tally.needed == 2 and forwarder.member in self.plan.direct and not self.element_coordinator
+        if is_plain and is_stored_first and is_last:
+            self._early = (forwarder, PutResult(self.result.context, self.result.siblings, request.outcome))
+
+    def _send(self) -> None:
+        if self.push is not None:
+            for member in self.plan.targets:
+                self.node.ports.transport.send(member, self.push)
+        if self._early is not None and self._early[0].send_early(self.id, self._early[1]):
+            self._may_be_answered, self.element_coordinator = True, self._early[0].member
+        super()._send()
+
+    def _first_message(self) -> PeerMessage:
+        if not self.edits:
+            return self._write_message(self.timeout_ms)
+        key, before, after = self.key, self.previous_digest, digest_of(self.key, self.body)
+        return PartialWrite(self.id, self.timeout_ms, self.version, key, self.edits, self.flags, before, after)
+
+    def _on_status(self, member: int, status: int, message: PeerReply) -> None:
+        if self._early is not None and member == self._early[0].member:
+            status = self._on_forwarder(self._early[0], status)
+        if self.is_raced is not None and status in (_CONFLICT, _UNCERTAIN):
+            status = _CONFLICT if isinstance(message, Conflict) and self.is_raced(message) else _OK
+        if status != _WANTS_WHOLE or not self.body:
+            super()._on_status(member, status, message)
+        elif not self.node.ports.transport.send(member, self._write_message(max(1, self._left_ms()))):
+            self._on_lost(member)
+
+    def _on_forwarder(self, forwarder: Forwarder, status: int) -> int:
+        """Note whether the forwarding node has used its early result. Returns the status that its reply counts as."""
+        if status == _ANSWERED:
+            forwarder.has_result = True
+            self.conflicts.clear()  # The client has its reply, so no second round may follow.
+            return _OK
+        if status in (_OK, _CONFLICT, _UNCERTAIN):
+            self._may_be_answered = False
+        return status
+
+    def _defers(self, member: int, message: Conflict) -> bool:
+        return self.node.storage.pages.defers(member, message, 0.0, self.key, message.held)
+
+    def _may_repeat(self) -> bool:
+        return self.on_conflicts is not None and not self._may_be_answered
+
+    def _begin_second_round(self, body: bytes, left_ms: int) -> None:
+        assert self.on_conflicts is not None
+        self.on_conflicts(self.conflicts)
+
+    def _new_attempt(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> PutOperation:
+        successor = cast(ElementPut, super()._new_attempt(record, plan, w, timeout_ms))
+        successor.on_conflicts, successor.is_raced = self.on_conflicts, self.is_raced
+        successor._may_be_answered = self._may_be_answered
+        return successor
+
+
+def put_of(
+    node: NodeContext,
+    bucket: BucketView,
+    placement: Placement,
+    plan: PutPlan,
+    key: bytes,
+    record: Record,
+    previous_digest: int,
+    w: int,
+    timeout_ms: int,
+    reply: PutReply,
+) -> ElementPut:
+    """Create the put that replicates `record`. If the local copy has `previous_digest`, a large record is sent as the
+    bytes that differ from that copy."""
+    storage, body = node.storage, encode_record(record)
+    storage.decoded.remember(key, body, record)
+    if placement.coordinates:
+        storage.note_deduplication_entries(key, record)
+    result = PutResult(written_context(record, key_hash(key)), len(without_losers(record.siblings)))
+    put = ElementPut(node, NewRecord(bucket, placement, key, body, previous_digest), plan, w, timeout_ms, result, reply)
+    if (
+        previous_digest != NO_PREVIOUS
+        and len(body) > node.ports.options.whole_record_bytes_max
+        and not is_paged(record)
+    ):
+        stored = storage.records.read(key)
+        if stored is not None and stored[0] == previous_digest:
+            put.edits = edits_between(stored[2], body)
+    return put

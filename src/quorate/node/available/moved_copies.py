@@ -1,0 +1,182 @@
+"""Stores the target of a move such as RENAME (`data.moves`) in the other regions, before the source is removed.
+
+A move writes the value to the target key (the *copy*), and then removes the source key. Other regions can receive these
+two writes in either order. If the removal arrived alone and this region were then lost, the value would be gone. So
+every region of the source's bucket must have the copy first. If one of those regions does not store the target's
+bucket, every region of the target's bucket must have the copy instead.
+
+The node that runs the move reads the copy from a majority of its replicas, and sends it to those regions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import storage_key
+from quorate.base.limits import BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS
+from quorate.dynamo.gossip.answers import Answers, answers_until
+from quorate.dynamo.quorum.messages import Read, ReadReply
+from quorate.dynamo.ring.buckets import majority
+from quorate.dynamo.ring.view import Placement
+from quorate.metadata.placement.regions import shown_region
+from quorate.net.messages import Status
+from quorate.net.waits import Wait, pause, run, together
+from quorate.node.available.leases.quorum_lease import are_majorities
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.replica.streamer import RangeStreamer
+
+_KNOWING: Final = (Status.OK, Status.ABSENT)
+
+_Name = tuple[bytes, bytes]
+_ByRegion = dict[str, tuple[int, ...]]
+"""The replicas of one key, by region."""
+
+
+def begin_move(node: NodeContext, source: _Name, target: _Name) -> MovedCopy | Failure | None:
+    """Prepare to send a move's target to the other regions. Call this before the move writes the target.
+
+    Returns None if no other region needs the copy, and a failure if one that does is unreachable.
+    """
+    view = node.view
+    if not view.region_of or (view.bucket(source[0]).serialised and view.bucket(target[0]).serialised):
+        return None
+    copy = MovedCopy(node, _stored(node, source), _stored(node, target))
+    return (copy.refusal() or copy) if copy.awaited() else None
+
+
+def _stored(node: NodeContext, name: _Name) -> bytes:
+    view, (bucket, key) = node.view, name
+    live = view.bucket_epochs.read_as(bucket)
+    return storage_key(node.place(view.bucket(live), live, key)[0], live, key)
+
+
+class MovedCopy(Component):
+    """Copies the target of one move to the other regions. `source` and `target` are storage keys."""
+
+    def __init__(self, node: NodeContext, source: bytes, target: bytes) -> None:
+        super().__init__(node)
+        self._source, self._target = source, target
+        view, placement = node.view, self._placement()
+        bucket = view.bucket_of(target)
+        self.w = 0 if bucket.serialised else max(bucket.w, majority(bucket.n_max))
+        self._written_to = placement.read_replicas
+        self._holders = [] if placement.spans_regions else [view.region_of[placement.read_replicas[0]]]
+        """The regions that are known to have the copy, once the move has written the target."""
+        self._bodies: list[bytes] = []
+        self._ends_ms = 0.0
+
+    def awaited(self) -> _ByRegion:
+        """The regions that need the copy and may lack it."""
+        of_source, of_target = self._write_replicas(self._source), self._write_replicas(self._target)
+        needed = of_source if all(region in of_target for region in of_source) else of_target
+        return {region: of_target[region] for region in needed if region not in self._holders}
+
+    def refusal(self) -> Failure | None:
+        peers = self._peers
+        for region, write_replicas in self.awaited().items():
+            missing = [member for member in write_replicas if not peers.usable(member)]
+            if len(write_replicas) - len(missing) < majority(len(write_replicas)):
+                message = (
+                    f"this command needs a majority of the new key's replicas in {shown_region(region)}, or losing "
+                    "another region could lose the value. Nothing was moved: try again later, or copy the data now "
+                    "and remove the original later"
+                )
+                return peers.failure("unavailable", message, missing)
+        return None
+
+    def store(self, timeout_ms: int, reply: Callable[[Failure | None], None]) -> None:
+        run(self._store(timeout_ms), reply)
+
+    async def _store(self, timeout_ms: int) -> Failure | None:
+        ports, peers = self._ports, self._peers
+        usual_ms = ports.options.request_timeout_ms + 2 * peers.patience_ms(self._placement().all_replicas)
+        self._ends_ms = ports.clock.monotonic_ms() + (timeout_ms or usual_ms)
+        while not self._bodies:
+            self._bodies = await self._read()
+            if not self._bodies and not await self._may_retry():
+                return Failure("unavailable", "a majority of the new key's replicas did not answer")
+        if not timeout_ms:
+            self._ends_ms += sum(map(len, self._bodies)) // BYTES_PER_MS_MIN
+        while True:
+            await together([Wait(partial(run, self._store_in(*one))) for one in self.awaited().items()])
+            if not (awaited := self.awaited()):
+                return None
+            if not await self._may_retry():
+                regions = " and ".join(map(shown_region, awaited))
+                return Failure("unavailable", f"the new key is not yet stored in {regions}")
+
+    async def _read(self) -> list[bytes]:
+        """Read the target from a majority of its replicas, and return the distinct records; empty on failure.
+
+        The copy was written to a majority, so at least one of these records includes it.
+        """
+        node, placement = self._node, self._placement()
+        view, own, left_ms = node.view, node.ports.number, self._left_ms()
+        if not are_majorities([self._written_to], [one for one in view.names if one not in self._view.ring.stopped]):
+            return []  # `quorate force` has removed too many of the replicas that got the copy.
+        here: Answers = {own: self._read_here()} if own in placement.write_replicas else {}
+        read = partial(Read, remaining_ms=left_ms, ring_version=view.version, key=self._target, full=True)
+
+        def is_enough(found: Answers) -> bool:
+            knowing = [member for member, one in (here | found).items() if one.status in _KNOWING]
+            bootstrap = [member for member, one in (here | found).items() if one.status == Status.NOT_READY]
+            is_read = are_majorities([placement.read_replicas], knowing)
+            return is_read and are_majorities(placement.sides, knowing + bootstrap)
+
+        found = await answers_until(node.ports, node.peers, placement.other_write_replicas, read, left_ms, is_enough)
+        bodies = [one.body for one in (here | found).values() if one.body]
+        return list(dict.fromkeys(bodies)) if is_enough(found) else []
+
+    def _read_here(self) -> ReadReply:
+        storage, key = self._storage, self._target
+        try:
+            stored = storage.records.read_written(key)
+        except StorageError:
+            return ReadReply(0, Status.FENCED)
+        is_doubted = self._view.bucket_of(key).serialised and storage.registers.doubts(key)
+        if is_doubted or key in storage.registers.syncing or storage.tails.has_key(key):
+            return ReadReply(0, Status.NOT_READY)
+        status = Status.NOT_READY if self._bootstrap.may_lack_writes(key) else Status.OK
+        return ReadReply(0, status, 0, b"" if stored is None else stored[2])
+
+    async def _store_in(self, region: str, write_replicas: tuple[int, ...]) -> None:
+        others = [member for member in write_replicas if member != self._ports.number]
+        send = partial(self._node.cross_region.store_on_majority, self._target)
+        for body in self._bodies:
+            if not await (send(body, others, self._left_ms()) if others else self._store_here(body)):
+                return
+        self._holders.append(region)
+
+    async def _store_here(self, body: bytes) -> bool:
+        """Store the copy locally, because this node is the only replica in its region."""
+        key, streamer = self._target, RangeStreamer(self._node.parts)
+        has_pages = await self._storage.pages.fetched(0, key, body)
+        return has_pages and await streamer.store_here(key, body, self._view.bucket_of(key))
+
+    def _write_replicas(self, key: bytes) -> _ByRegion:
+        """The key's replicas in each region that has not been removed by force."""
+        view, stopped = self._view, self._view.ring.stopped
+        write_replicas: _ByRegion = {}
+        for member in view.placement_of(key).all_replicas:
+            region = view.region_of.get(member, view.region or "")
+            write_replicas[region] = (*write_replicas.get(region, ()), member)
+        return {
+            region: members for region, members in write_replicas.items() if any(one not in stopped for one in members)
+        }
+
+    def _placement(self) -> Placement:
+        return self._view.placement_of(self._target)
+
+    async def _may_retry(self) -> bool:
+        if self._left_ms() <= self._ports.options.retry_ms:
+            return False
+        await pause(self._ports, self._ports.options.retry_ms)
+        return True
+
+    def _left_ms(self) -> int:
+        return min(max(1, int(self._ends_ms - self._ports.clock.monotonic_ms())), REQUEST_TIMEOUT_MAX_MS)

@@ -1,0 +1,169 @@
+"""Coordinates a put of a whole value to a record that may be paged (`values.collections.puts`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from quorate.dynamo.store.new_versions import Coordinated
+from quorate.dynamo.store.records import Previous
+from quorate.dynamo.versions.actor import ACTOR_MAX
+from quorate.dynamo.versions.record import (
+    Context,
+    Element,
+    Elements,
+    Record,
+    VersionVector,
+    decode_record,
+    encode_record,
+)
+from quorate.dynamo.versions.version_vectors import descends, join
+from quorate.replica.new_versions import FirstRound, Redo
+from quorate.replica.storage import NodeStorage
+from quorate.values.collections import puts, reset_trees
+from quorate.values.elements.merge import before_each
+from quorate.values.pages import layout
+from quorate.values.pages.layout import is_paged, paged_in
+from quorate.values.pages.page_set import PageSet
+from quorate.values.pages.selections import foreign_sums
+from quorate.values.requests import PutRequest
+from quorate.values.versions.write_rules import HEALTHY, Rules
+
+
+class PagedPuts:
+    """Runs `NodeVersions` on a small substitute for the paged record, and stores the pages of the result."""
+
+    def __init__(self, storage: NodeStorage) -> None:
+        self._new_versions = storage.new_versions
+        self._store = storage.pages
+
+    def coordinate(
+        self,
+        key: bytes,
+        found: Previous,
+        request: PutRequest,
+        ttl_ms: int,
+        last_write_wins: bool,
+        first: FirstRound | None = None,
+        rules: Rules = HEALTHY,
+    ) -> Coordinated:
+        """Like `NodeVersions.coordinate`; with `first`, runs `values.plain.second_round`. Also raises
+        `StorageError`."""
+        if first is not None:
+            return self._second_round(key, found, first, last_write_wins)
+        record = found[0]
+        if record is None or not record.elements or not is_paged(record):
+            return self._new_versions.coordinate(key, found, request, ttl_ms, last_write_wins, rules)
+        return self._first_round(key, record, found, request, ttl_ms, last_write_wins, rules)
+
+    def _first_round(
+        self, key: bytes, record: Record, found: Previous, request: PutRequest, ttl_ms: int, lww: bool, rules: Rules
+    ) -> Coordinated:
+        def make(partial_record: Record) -> Coordinated:
+            return self._new_versions.coordinate(key, (partial_record, found[1], found[2]), request, ttl_ms, lww, rules)
+
+        context = request.context
+        if puts.is_done(record, request, lww):
+            made = make(puts.unread(record, {} if context is None else context.clock))
+            return _with_record(made, puts.with_trees_of(decode_record(made[1]), record))
+        replaced = puts.replaced_by(record, context, lww)
+        has_resets = puts.sums_in(puts.trees_of(record)) or reset_trees.trees_in(record.elements)
+        has_unread = context is not None and puts.unread_stand_ins(record, context.since)
+        if descends(replaced, record.clock) and not has_resets and not has_unread:
+            return make(record)
+        return self._replacing(self._pages(key), record, found[1], replaced, context, make)
+
+    def _replacing(
+        self,
+        pages: PageSet,
+        record: Record,
+        marker: int,
+        replaced: VersionVector,
+        context: Context | None,
+        make: Callable[[Record], Coordinated],
+    ) -> Coordinated:
+        """Remove the elements that the clock `replaced` covers. `make` runs the put on a small substitute for
+        `record`."""
+        since = 0 if context is None else context.since
+        stored, members = puts.staying(pages, record, replaced, since), puts.unread_stand_ins(record, since)
+        kept = stored
+        if members:  # The put leaves expired members in place, so it must not reset their counters.
+            record = puts.without_older(pages, record, since)
+            kept = puts.staying(pages, record, replaced)
+        members += puts.stand_ins(record, kept, replaced)
+        if context is not None:
+            members += puts.for_totals(pages, record, kept, context)
+
+        def made_by(actor: int) -> tuple[Coordinated, Elements]:
+            reset_tops = puts.as_reset_tree(record, kept, actor)
+            sums = puts.removed_sums(pages, record, replaced, actor, reset_tops)
+            observed = puts.for_resets(pages, record, kept, sums, () if context is None else context.marks)
+            made = make(puts.partial_record_of(record, members + sums + observed))
+            return made, puts.resets_after(record, decode_record(made[1]), reset_tops, replaced)
+
+        # A put records resets only for other actors' counters. So first try to write as the actor `marker`, which this
+        # node may reuse only if the put removes all of that actor's elements.
+        trees = puts.trees_of(record)
+        has_sums = sum([foreign_sums(top, marker) for top in trees]) < puts.sums_in(trees)
+        if has_sums and not any([writer[0] == marker for top in kept for writer in paged_in(top).writers]):  # noqa: C419
+            made, resets = made_by(marker)
+            if made[2] == marker and decode_record(made[1]).clock.get(marker) != record.clock.get(marker):
+                return self._stored(pages, made, stored, resets)
+        made, resets = made_by(ACTOR_MAX)
+        return self._stored(pages, made, stored, resets)
+
+    def _second_round(self, key: bytes, found: Previous, first: FirstRound, last_write_wins: bool) -> Coordinated:
+        """Repeat a put, to replace values that it had missed (`values.plain.second_round`)."""
+        body, told, reset = first
+        versions, sent = self._new_versions, decode_record(body)
+        here = found[0] or sent
+        paged = [one for one in (here, sent, reset) if one is not None and is_paged(one)]
+        if not paged:
+            outcome = versions.second_round(key, found, body, told, last_write_wins)
+            return versions.redo(key, found, outcome) if isinstance(outcome, Redo) else outcome
+        pages, fanout = self._pages(key), layout.fanout_of(paged[0])
+        if reset is not None:
+            here, sent = self._after(pages, here, reset), puts.with_members(sent, reset_trees.trees_in(sent.elements))
+        record, sent = _paged(pages, here, fanout), _paged(pages, sent, fanout)
+        spared, seen = puts.trees_of(sent), join(sent.clock, told.clock)
+        replaced = before_each(puts.stand_ins(sent, spared, {}), seen)
+        kept = puts.staying(pages, record, replaced) if reset is None else puts.trees_of(record)
+        members = puts.stand_ins(sent, spared, {sent.siblings[0].actor: sent.siblings[0].counter})
+        body = encode_record(
+            puts.partial_record_of(sent, members + puts.for_resets(pages, sent, spared, [], told.marks))
+        )
+        partial_record = puts.partial_record_of(record, puts.stand_ins(record, kept, seen) + (members if kept else []))
+        held = (None if found[0] is None else partial_record, found[1], found[2])
+        outcome = versions.second_round(key, held, body, told, last_write_wins)
+        if not isinstance(outcome, Redo):
+            return self._stored(pages, outcome, kept, reset_trees.synced_trees(record, sent, record.elements))
+        redo = outcome
+        replaced = record.clock if redo.keeps is None else redo.keeps
+        return self._replacing(
+            pages, record, found[1], replaced, None, lambda one: versions.redo(key, (one, found[1], found[2]), redo)
+        )
+
+    def _after(self, pages: PageSet, record: Record, reset: Record) -> Record:
+        """`record` without the members that a merge with `reset` would remove, and with the `reset_trees` of both."""
+        merged = self._store.synced(pages.key, record, reset)
+        members = puts.trees_of(_paged(pages, merged, layout.fanout_of(reset)))
+        resets = reset_trees.synced_trees(record, Record({}, [], reset.elements), record.elements)
+        return puts.with_members(record, (*resets, *members))
+
+    def _pages(self, key: bytes) -> PageSet:
+        pages = self._store.of(key)
+        pages.selections = self._store.selections(key)
+        return pages
+
+    def _stored(self, pages: PageSet, made: Coordinated, kept: list[Element], resets: Elements) -> Coordinated:
+        record = puts.whole(pages, decode_record(made[1]), kept, resets)
+        self._store.commit(pages, record)
+        return _with_record(made, record)
+
+
+def _paged(pages: PageSet, record: Record, fanout: int) -> Record:
+    others, trees = layout.split(pages, record.elements, fanout)
+    return Record(record.clock, record.siblings, layout.joined(others, trees.values()))
+
+
+def _with_record(made: Coordinated, record: Record) -> Coordinated:
+    return made[0], encode_record(record), made[2], made[3], made[4]

@@ -1,0 +1,172 @@
+"""Coordinates gets and puts of whole values in always-writable buckets."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final, cast
+
+from quorate.base.errors import CallerError, Overloaded, StorageError
+from quorate.base.failure import Failure
+from quorate.base.limits import RECORD_BYTES_MAX
+from quorate.base.steps import run
+from quorate.dynamo.quorum.coordinator import refuse_growth
+from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.put_operation import NewRecord
+from quorate.dynamo.quorum.put_plan import PutPlan
+from quorate.dynamo.store.new_versions import Coordinated
+from quorate.dynamo.store.records import Previous
+from quorate.dynamo.versions.record import Record, decode_record
+from quorate.dynamo.write_flags import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
+from quorate.node.available.leases.requeue import Requeuer
+from quorate.node.available.plain.paged_puts import PagedPuts
+from quorate.node.available.plain.put import are_out_of_reach, element_coordinator, lacks_replica, witnesses_for
+from quorate.node.available.plain.replacing import PlainPut, ReplacingPut, begin_second_round
+from quorate.node.available.plain.rewrites import as_changes, converted, hiding_older
+from quorate.node.available.retries import repeat_reads, repeats
+from quorate.node.common.buckets.live_buckets import LiveBuckets
+from quorate.node.common.buckets.lone_writes import LoneWrites
+from quorate.node.common.context import NodeContext
+from quorate.node.common.pages.incremental_writes import select
+from quorate.node.common.requests.path import Path, request_of
+from quorate.node.common.requests.rules import rules_for_put
+from quorate.values.elements.elements import has_names
+from quorate.values.pages.selections import LongSelection
+from quorate.values.requests import PutRequest
+
+_HIDING_LEVEL: Final = 10
+"""The feature level from which nodes understand `Sibling.hides_older`."""
+
+
+class PlainPath(Path):
+    """Adds the detection of retries and `second_round`. Every put here is a `PlainPut`."""
+
+    def __init__(
+        self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, requeuer: Requeuer
+    ) -> None:
+        super().__init__(node, live_buckets, lone_writes, requeuer)
+        self._paged_puts = PagedPuts(node.storage)
+
+    def _has_caught_up(self, put: Put) -> bool:
+        return cast(PlainPut, put).has_caught_up
+
+    def coordinate_put(self, put: Put) -> None:
+        plain, request, node = cast(PlainPut, put), request_of(put), self.node
+        if request.delete:
+            plain.witnesses = witnesses_for(node, request, put.bucket, put.placement, put.key, put.w)
+            if are_out_of_reach(node, plain.witnesses, put.placement):
+                put.reply(lacks_replica(node, put.placement))
+                return
+        if plain.has_caught_up or not self._asks_others_first(plain, request):
+            super().coordinate_put(put)
+
+    def _asks_others_first(self, put: PlainPut, request: PutRequest) -> bool:
+        """Ask other nodes first, if they may hold an earlier attempt at this put, or data that its context refers to.
+        Returns True if the put must wait."""
+        node, repeated = self.node, request.repeated
+        if (repeated or _may_lack_parts(request)) and repeats.needs_read(node, put.placement, put.key, request):
+            run(repeat_reads.catch_up(node, put, request), partial(self._resume, put))
+            return True
+        if put.first_round is None and not repeated:
+            return False
+        question = repeat_reads.question_before(node, put.placement, put.key, request, put.first_round)
+        if question:
+            run(repeat_reads.unless_ended(node, question, put.timeout_ms), partial(self._go_on, put))
+        return bool(question)
+
+    def _go_on(self, put: PlainPut, left_ms: int | Failure) -> None:
+        if isinstance(left_ms, Failure):
+            self.refuse(put, left_ms)
+        else:
+            put.timeout_ms, put.has_caught_up = left_ms, True
+            self.coordinate_put(put)
+
+    def _resume(self, put: Put, left_ms: int | Failure) -> None:
+        """Route a put again after a wait, in which the ring or the bucket may have changed."""
+        if isinstance(left_ms, Failure):
+            self.refuse(put, left_ms)
+        else:
+            self.node.put(request_of(put), put.reply, left_ms, True)
+
+    def _add_version(self, put: Put, found: Previous) -> Coordinated | None:
+        node, bucket, placement, key = self.node, put.bucket, put.placement, put.key
+        request, first, record = request_of(put), cast(PlainPut, put).first_round, found[0]
+        if first is None and _holds_elements(record) and _is_set_or_del(request):
+            node.put(as_changes(request, node.ports.clock.wall_ms(), put.timeout_ms), put.reply)
+            return None
+        earlier = repeats.judge(node, placement, key, found, request, put.timeout_ms) if request.operation else None
+        if earlier is None and first is None and request.context is not None:
+            earlier = repeats.lacks_version(node, placement, key, record, request)
+        if earlier is not None and isinstance(earlier, Failure):
+            self.refuse(put, earlier)
+            return None
+        rules = rules_for_put(node, bucket, placement, request.context, record)
+        made = earlier or self._paged_puts.coordinate(
+            key, found, request, bucket.ttl_ms, bucket.last_write_wins, first, rules
+        )
+        if len(made[1]) > RECORD_BYTES_MAX and first is None:
+            refuse_growth(record, made[1])
+        if bucket.converting and not made[4] and not bucket.shows_one:
+            return made[0], converted(made[1], node.ports.clock.wall_ms()), made[2], made[3], made[4]
+        if (request.ttl_ms > 0 or request.expiry_ms) and earlier is None and self._must_hide_older(put):
+            return made[0], hiding_older(made[1]), made[2], made[3], made[4]
+        return made
+
+    def _must_hide_older(self, put: Put) -> bool:
+        """True if `put` is meant to replace all values, but this node may lack them and the bucket keeps siblings."""
+        if put.placement.coordinates and not self.node.bootstrap.holds_back(put.partition, put.bucket.scheme):
+            return False
+        return put.request.context is None and not put.bucket.shows_one and self.node.view.level >= _HIDING_LEVEL
+
+    def _on_error(self, put: Put, error: CallerError | Overloaded | StorageError) -> None:
+        """If replacing a large collection needs a long scan, run that scan in steps and then restart the put."""
+        if not isinstance(error, LongSelection):
+            super()._on_error(put, error)
+            return
+        clock, first = self.ports.clock, cast(PlainPut, put).first_round
+        ends_ms = clock.monotonic_ms() + put.timeout_ms
+
+        def again(failure: Failure | None) -> None:
+            left_ms = max(1, int(ends_ms - clock.monotonic_ms()))
+            if first is None or failure is not None:
+                self._resume(put, failure or left_ms)
+            else:
+                begin_second_round(self.node, put.key, first, put.w, left_ms, put.request.strict, put.reply)
+
+        select(self.node, error, ends_ms, again)
+
+    def _replicate(self, put: Put, plan: PutPlan, found: Previous, made: Coordinated, flags: int) -> None:
+        """Replicate as the paper does, unless the put needs more than any w acknowledgements."""
+        node, request, placement, key = self.node, put.request, put.placement, put.key
+        result, body, marker, previous_digest, replaces_all = made
+        if replaces_all:
+            flags |= FLAG_REPLACES_ALL if request.context is None else FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS
+        if request.operation and placement.coordinates:
+            node.storage.recent.note(key, request.operation, request.value, request.delete)
+        if result.context.ended and placement.coordinates:
+            node.storage.deduplication.note(key, found[0], decode_record(body))
+        witnesses = cast(PlainPut, put).witnesses if replaces_all else None
+        uncertain, replaces_elements = replaces_all and node.bootstrap.may_lack_writes(key), _holds_elements(found[0])
+        if witnesses is None and not uncertain and not replaces_elements:
+            super()._replicate(put, plan, found, made, flags)
+            return
+        record = NewRecord(put.bucket, placement, key, body, previous_digest)
+        record.flags = flags
+        operation = ReplacingPut(node, record, plan, put.w, put.timeout_ms, result, put.reply)
+        operation.uncertain_copies, operation.witnesses = int(uncertain), witnesses
+        if replaces_elements:
+            operation.element_coordinator = element_coordinator(node, placement)
+        operation.start(marker, found[2])
+
+
+def _may_lack_parts(request: PutRequest) -> bool:
+    """True if the context token may have been too small for all of the key's counter totals or retry ids."""
+    context = request.context
+    return context is not None and (bool(context.marks) or repeats.needs_version(context))
+
+
+def _holds_elements(record: Record | None) -> bool:
+    return record is not None and has_names(record.elements)
+
+
+def _is_set_or_del(request: PutRequest) -> bool:
+    return request.context is None and not request.operation and not request.content_type

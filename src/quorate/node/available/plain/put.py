@@ -1,0 +1,216 @@
+"""Extends the paper's put, for the cases in which W acknowledgements are not enough to reply.
+
+Replicas may report *conflicts*: older versions that the put missed, and must replace in a `values.plain.second_round`.
+A put may also wait for other regions, or for the replicas that must store a removal (`node.available.witnesses`).
+"""
+
+from __future__ import annotations
+
+from typing import ClassVar, Final
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.base.limits import CATCH_UP_PAUSE_MS
+from quorate.dynamo.quorum.messages import Conflict, WriteReply
+from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
+from quorate.dynamo.quorum.put_plan import PutPlan
+from quorate.dynamo.quorum.put_tally import WAIT
+from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
+from quorate.dynamo.requests import PutReply, PutResult
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS, FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
+from quorate.net.messages import PeerReply, Status
+from quorate.node.available.witnesses import Witnesses, witnesses_of
+from quorate.node.common.buckets.live_buckets import RETIRED
+from quorate.node.common.context import NodeContext
+from quorate.replica.pages.messages import PagesPush
+from quorate.values.crdt.removals import NEEDS_REPLICA, needs_replica
+from quorate.values.requests import PutRequest
+
+WITHOUT_CONFLICTS: Final = "the bucket has just changed to conflicts=none"
+
+_OK: Final = int(Status.OK)
+_CONFLICT: Final = int(Status.CONFLICT)
+_UNCERTAIN: Final = int(Status.UNCERTAIN)
+
+
+def witnesses_for(
+    node: NodeContext, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
+) -> Witnesses | None:
+    """The replicas that must store `request`, or None if any `w` nodes are enough."""
+    if bucket.serialised or not needs_replica(request, bucket.last_write_wins, node.view.names, placement.all_replicas):
+        return None
+    return witnesses_of(node, request, bucket, placement, key, w)
+
+
+def are_out_of_reach(node: NodeContext, witnesses: Witnesses | None, placement: Placement) -> bool:
+    """True if a write needs these `witnesses`, and this node is not a replica or reaches too few others."""
+    return witnesses is not None and not (placement.coordinates and witnesses.may_suffice(node))
+
+
+def lacks_replica(node: NodeContext, placement: Placement) -> Failure:
+    """The failure for a put that removes data, if too few of the key's replicas can be reached."""
+    return node.load.put_failed(node.peers.no_majority(NEEDS_REPLICA, placement.read_replicas))
+
+
+def element_coordinator(node: NodeContext, placement: Placement) -> int:
+    """The replica that coordinates the key's counter and collection writes, or 0 if that is this node."""
+    first = node.peers.in_order(placement.read_replicas)[:1]
+    return first[0] if first and first[0] != node.ports.number else 0
+
+
+class ExtendedPut(PutOperation):
+    """Collects the conflicts that replicas report. Subclasses resolve them in a second round."""
+
+    reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply, Conflict)
+
+    def __init__(
+        self,
+        node: NodeContext,
+        record: NewRecord,
+        plan: PutPlan,
+        w: int,
+        timeout_ms: int,
+        result: PutResult,
+        reply: PutReply,
+        outcomes: RequestOutcomes | None = None,
+    ) -> None:
+        super().__init__(node.parts, record, plan, w, timeout_ms, result, reply, outcomes)
+        self.node = node
+        self.conflicts: list[Conflict] = []
+        self.uncertain_copies = 0
+        """How many nodes acknowledged the put while bootstrapping. They may lack versions that it has to replace."""
+        self._uncertain_peers = 0
+        """The part of `uncertain_copies` that other nodes have reported in this attempt."""
+        self._is_paused = False
+        """True while the put waits for replicas to catch up. It is then sent again, and they report what they got."""
+        self.witnesses: Witnesses | None = None
+        self.element_coordinator = 0
+        """If the put replaces a collection, the replica that coordinates that collection's writes. The reply waits for
+        that replica unless it is slow."""
+        self.push: PagesPush | None = None
+        """The new pages of a large collection, which are sent with the record."""
+        self._regions_awaited = len(record.placement.far) if record.bucket.every_region else 0
+        self._regions_missed = 0
+
+    def _send(self) -> None:
+        super()._send()
+        if self.placement.far:
+            done = self._on_region if self.bucket.every_region else None
+            self.node.cross_region.send(self.key, self.body, self.bucket.flags, self.placement, done, self.push)
+
+    def _on_region(self, stored: bool) -> None:
+        self._regions_awaited -= 1
+        self._regions_missed += not stored
+        if self.waits:
+            self._act_on(WAIT)
+
+    def _on_status(self, member: int, status: int, message: PeerReply) -> None:
+        if status != _OK and isinstance(message, Conflict) and message.held and self._defers(member, message):
+            return
+        if self.witnesses is not None and status in (_OK, _CONFLICT, _UNCERTAIN):
+            self.witnesses.on_stored(member, status != _UNCERTAIN)
+        if status in (_CONFLICT, _UNCERTAIN):
+            if isinstance(message, Conflict):
+                self.conflicts.append(message)
+            self.uncertain_copies += status == _UNCERTAIN
+            self._uncertain_peers += status == _UNCERTAIN
+            status = _OK
+        super()._on_status(member, status, message)
+
+    def _defers(self, member: int, message: Conflict) -> bool:
+        """True if the conflict's record has pages that must be fetched first. `message` is then delivered again."""
+        return False
+
+    def on_silent(self, member: int) -> None:
+        if member == self.element_coordinator:
+            self.element_coordinator = 0
+        if self.waits:
+            self._act_on(WAIT)
+
+    def _on_slow(self, slow: list[int], left_ms: float) -> None:
+        super()._on_slow(slow, left_ms)
+        if self.element_coordinator:
+            self.on_silent(self.element_coordinator)
+
+    def _on_quorum(self, is_deadline: bool) -> None:
+        if self._is_paused and not is_deadline:
+            return
+        lacks_witnesses = self.witnesses is not None and not self.witnesses.suffice()
+        self.waits = (lacks_witnesses or self.uncertain_copies > 0) and self._awaits_replica(lacks_witnesses)
+        if self.element_coordinator and self.element_coordinator in self.tally.awaited:
+            self.waits = True
+        if self.waits:
+            return
+        is_unknown = lacks_witnesses or (bool(self.conflicts) and not self._may_repeat())
+        if self.conflicts and not is_unknown:
+            body, left_ms = self.body, self._left_ms()
+            self.tally.awaited.clear()
+            self.node.load.in_flight -= 1
+            self._close()
+            self._begin_second_round(body, left_ms)
+            return
+        self.waits = self._regions_awaited > 0 and not self._regions_missed and not is_deadline
+        if self.waits:
+            return
+        is_done = not is_unknown and self._is_complete()
+        may_clear = self._uncertain_peers or (self.uncertain_copies and not self.node.bootstrap.partitions)
+        if not is_done and may_clear and self.sent and self._left_ms() > 3 * CATCH_UP_PAUSE_MS:
+            self.waits = self._is_paused = True
+            self.node.ports.scheduler.call_later(CATCH_UP_PAUSE_MS, self._send_again)
+        else:
+            self._answer(self.result if is_done else self._unknown(), self.tally.awaited)
+
+    def _may_repeat(self) -> bool:
+        """True if a second round may follow."""
+        return False
+
+    def _begin_second_round(self, body: bytes, left_ms: int) -> None:
+        raise NotImplementedError
+
+    def _awaits_replica(self, even_suspected: bool) -> bool:
+        """True if a replica has yet to answer. It may hold versions that this put must replace."""
+        node, write_replicas = self.node, self.placement.write_replicas
+        return any(
+            member in write_replicas and member != node.ports.number and (even_suspected or node.peers.usable(member))
+            for member in self.tally.awaited
+        )
+
+    def _is_complete(self) -> bool:
+        """True if the put has reached all required regions, and its quorum overlaps every earlier strict put's."""
+        if self._regions_awaited or self._regions_missed:
+            return False
+        if not self.uncertain_copies or not self.plan.strict:
+            return True
+        certain = self.tally.acknowledged - self.uncertain_copies
+        return not self.placement.sides and certain > len(self.placement.write_replicas) - self.tally.needed
+
+    def _unknown(self) -> Failure:
+        text = "the write is stored; only nodes that are out of reach know whether it has replaced what was there"
+        if self._regions_awaited or self._regions_missed:
+            text = "the write is stored in this region, and other regions get it when they can be reached"
+        return self.node.peers.failure("unknown", text, self.tally.failed)
+
+    def _why_no_restart(self, bucket: BucketView) -> str:
+        if self.node.view.is_retired(self.key):
+            return RETIRED
+        return f"{WITHOUT_CONFLICTS}; read the key, and repeat the write if it is missing" if bucket.serialised else ""
+
+    def _new_attempt(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> PutOperation:
+        record.flags |= self.flags & (FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS | FLAG_CHANGES_ELEMENTS)
+        successor = type(self)(self.node, record, plan, w, timeout_ms, self.result, self.reply)
+        successor.uncertain_copies, successor.conflicts = self.uncertain_copies, self.conflicts
+        if self._is_paused:  # The peers report anew.
+            successor.uncertain_copies = int(self.uncertain_copies > self._uncertain_peers and self._may_miss(record))
+        if self.witnesses is not None:
+            successor.witnesses = Witnesses(self.node, record.placement, self.key, self.witnesses.needed)
+            successor.witnesses.is_complete &= not (self._is_paused and successor.uncertain_copies)
+        return successor
+
+    def _may_miss(self, record: NewRecord) -> bool:
+        """True unless this node has caught up, and has received nothing that `record` does not replace."""
+        try:
+            stored = self.node.storage.records.read(self.key)
+        except StorageError:
+            return True
+        return self.node.bootstrap.may_lack_writes(self.key) or stored is None or stored[2] != record.body

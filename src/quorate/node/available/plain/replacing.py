@@ -1,0 +1,125 @@
+"""Runs a put's *second round*: another write, which replaces versions its coordinator had missed
+(`values.plain.second_round`).
+
+The put is already stored by then, so every failure means "unknown".
+"""
+
+from __future__ import annotations
+
+from functools import reduce
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import PeerError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import split_storage_key
+from quorate.dynamo.quorum.coordinator import HELD_BACK
+from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.messages import Conflict
+from quorate.dynamo.requests import PutReply, PutResult
+from quorate.dynamo.ring.view import BucketView
+from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record, record_of_peer
+from quorate.node.available.plain.put import WITHOUT_CONFLICTS, ExtendedPut
+from quorate.node.available.witnesses import Witnesses
+from quorate.node.common.buckets.live_buckets import RETIRED
+from quorate.node.common.context import NodeContext
+from quorate.replica.new_versions import FirstRound
+from quorate.storage.element_types import Paged
+from quorate.values.collections.conflicts import reset_of
+from quorate.values.pages.layout import roots_of
+from quorate.values.requests import PutRequest
+from quorate.values.versions.contexts import join_contexts
+
+_TOO_LATE: Final = "the write is stored, and there was no time left to replace what was there"
+_NOT_FETCHED: Final = "the write is stored, and the collection that it replaces could not be fetched from the replicas"
+
+
+class PlainPut(Put):
+    """A put or delete of a whole value in an always-writable bucket."""
+
+    def __init__(
+        self, bucket: BucketView, request: PutRequest, reply: PutReply, remaining_ms: int, has_caught_up: bool
+    ) -> None:
+        super().__init__(bucket, request, reply, remaining_ms)
+        self.has_caught_up = has_caught_up
+        """True if the coordinator has already read the other replicas for this put."""
+        self.first_round: FirstRound | None = None
+        """The outcome of the first round, if this put is the second."""
+        self.witnesses: Witnesses | None = None
+
+
+class ReplacingPut(ExtendedPut):
+    """Replicates a whole value, and repeats that if replicas report versions that it should have replaced."""
+
+    def _may_repeat(self) -> bool:
+        return True
+
+    def _defers(self, member: int, message: Conflict) -> bool:
+        """Start fetching the large collection that a replica has reported. Returns False, so that its reply counts
+        immediately: otherwise the put could time out on this replica and use a fallback."""
+        copy = record_of_peer(message.held)
+        if not copy.elements or not all(isinstance(element.value, Paged) for element in copy.elements):
+            raise PeerError("a peer reported a conflict with a record that has more than trees")
+        self.node.storage.pages.fetch(self.key, roots_of(copy.elements), member, lambda fetched: None)
+        return False
+
+    def _begin_second_round(self, body: bytes, left_ms: int) -> None:
+        """Begin the second round once this node has the pages of the large collections that the put replaces."""
+        node, sent, clock = self.node, decode_record(body), self.node.ports.clock
+        reported = joined(sent, [message.others for message in self.conflicts])
+        copies = [decode_record(message.held) for message in self.conflicts if message.held]
+        ends_ms, waiting = clock.monotonic_ms() + left_ms, [self.reply]
+
+        def fail(text: str) -> None:
+            if waiting:
+                waiting.pop()(node.load.put_failed(Failure("unknown", text)))
+
+        def go_on(reset: Record | None, rest_ms: int) -> None:
+            if rest_ms <= 0:
+                fail(_TOO_LATE)
+            elif waiting:
+                first = (body, reported, reset)
+                begin_second_round(node, self.key, first, self.tally.needed, rest_ms, self.plan.strict, waiting.pop())
+
+        if not copies or left_ms <= 0:
+            go_on(None, left_ms)
+            return
+        reset = reset_of(sent, reported, copies)
+        node.ports.scheduler.call_later(left_ms, lambda: fail(_TOO_LATE))
+        node.storage.pages.fetched(0, self.key, encode_record(reset)).start(
+            lambda fetched: go_on(reset, int(ends_ms - clock.monotonic_ms())) if fetched else fail(_NOT_FETCHED)
+        )
+
+
+def joined(sent: Record, reports: list[Context]) -> Context:
+    """Merge the replicas' reports of missed versions. If any report lists this put's id in `ended`, the result does
+    too, even though that list is capped, because this cancels the second round."""
+    reported, operation = reduce(join_contexts, reports), sent.siblings[0].operation
+    if operation not in reported.ended and any(operation in report.ended for report in reports):
+        return replace(reported, ended=(operation, *reported.ended))
+    return reported
+
+
+def begin_second_round(
+    node: NodeContext, key: bytes, first: FirstRound, w: int, timeout_ms: int, strict: bool, reply: PutReply
+) -> None:
+    def or_unknown(result: PutResult | Failure) -> None:
+        if isinstance(result, Failure) and result.kind != "unknown":
+            text = f"the write is stored, and may not have replaced what was there: {result.message}"
+            result = Failure("unknown", text, result.missing)
+        reply(result)
+
+    partition, name, own_key = split_storage_key(key)
+    bucket = node.view.bucket(name)
+    obstacle = WITHOUT_CONFLICTS if bucket.serialised else RETIRED if node.view.is_retired(key) else ""
+    obstacle = HELD_BACK if partition in node.bootstrap.held_back else obstacle
+    if obstacle:
+        or_unknown(node.load.put_failed(Failure("unavailable", obstacle)))
+        return
+    node.ports.count("puts_in_two_rounds")
+    if node.on_second_round is not None:
+        node.on_second_round(key, first[0], first[1])
+    put = PlainPut(bucket, PutRequest(name, own_key, strict=strict), or_unknown, timeout_ms, False)
+    put.w, put.first_round = w, first
+    node.coordinator.coordinate_put(put)

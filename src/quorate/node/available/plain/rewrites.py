@@ -1,0 +1,50 @@
+"""Rewrites a put of a whole value if its key holds a collection, its bucket's `conflicts` is changing, or it has a TTL
+and reaches no replica."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import Overloaded
+from quorate.dynamo.versions.record import decode_record, encode_record
+from quorate.dynamo.versions.record_types import HIDES_OLDER
+from quorate.values.conversion_rules import revives_elements, settled
+from quorate.values.elements.changes import ASSIGN, CLEAR, EXCHANGE, Change
+from quorate.values.elements.elements import EXPIRY
+from quorate.values.expiry.strings import resolve_expiry
+from quorate.values.requests import PutRequest
+
+_WOULD_REVIVE: Final = (
+    "the bucket's conflicts are changing, and one more sibling would bring back expired data of this key; retry later"
+)
+
+
+def as_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> PutRequest:
+    """Rewrite a SET or DEL of a counter or collection for `node.available.merging.path`, which orders it with the
+    increments."""
+    changes = [Change(CLEAR, b"")]
+    if not request.delete:
+        changes.append(Change(EXCHANGE, b"", request.value))
+        if request.ttl_ms >= 0 or request.expiry_ms:
+            changes.append(Change(ASSIGN, EXPIRY, resolve_expiry(request, 0, now_ms)[1]))
+    return PutRequest(
+        request.bucket, request.key, w=request.w, timeout_ms=timeout_ms, strict=request.strict, changes=tuple(changes)
+    )
+
+
+def hiding_older(body: bytes) -> bytes:
+    """Mark the only value in the record `body`, so that its expiry uncovers no value that unreachable replicas hold."""
+    record = decode_record(body)
+    siblings = [replace(one, deleted=HIDES_OLDER) for one in record.siblings]
+    return encode_record(replace(record, siblings=siblings)) if len(siblings) == 1 else body
+
+
+def converted(body: bytes, now_ms: int) -> bytes:
+    """Convert a put's record for the bucket's new `conflicts`; the background conversion may be past this key already.
+    Raises `Overloaded` if expired elements would reappear, because removing them needs the records of all replicas."""
+    record = settled(decode_record(body), "siblings", now_ms)
+    if revives_elements(record, now_ms):
+        raise Overloaded(_WOULD_REVIVE, 1_000)
+    return encode_record(record)

@@ -1,0 +1,234 @@
+"""The replica's side of reads and writes. It stores what coordinators send, and reports the versions that they missed.
+
+A *register* is a key of a `conflicts=none` bucket, which is written through consensus. A large collection is stored
+outside its record, in *pages*. A node that forwards a client's write is often a replica too. The coordinator then sends
+it the client's reply in advance, as an *early result*, to pass on once it has stored the write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from quorate.base.errors import Overloaded, StorageError
+from quorate.base.limits import ELEMENTS_BYTES_MAX
+from quorate.dynamo.quorum.messages import Conflict, ForwardReply, HintedWrite, Read, ReadReply, Write, WriteReply
+from quorate.dynamo.quorum.replica import Replica
+from quorate.dynamo.store.records import CommitCallback
+from quorate.dynamo.versions.record import Record, encode_record
+from quorate.dynamo.write_flags import (
+    FLAG_CHANGES_ELEMENTS,
+    FLAG_FSYNC,
+    FLAG_LAST_WRITE_WINS,
+    FLAG_REGISTER,
+    FLAG_REPLACES_ALL,
+)
+from quorate.net.dispatch import Handler
+from quorate.net.messages import Status
+from quorate.node.common.context import NodeContext
+from quorate.replica.pages.conflicts import ConflictReplies
+from quorate.replica.pages.messages import PagesPush
+from quorate.storage.envelope import digest_of
+from quorate.values.collections.conflicts import PagedConflict, conflict_if_paged
+from quorate.values.crdt.edits import edited
+from quorate.values.crdt.messages import EarlyResult, PartialWrite
+from quorate.values.pages.layout import paged_bytes
+from quorate.values.pages.missing import PagesMissing
+from quorate.values.plain.second_round import Told, told
+
+_ANSWERED: Final = int(Status.ANSWERED)
+_CONFLICT: Final = int(Status.CONFLICT)
+_UNCERTAIN: Final = int(Status.UNCERTAIN)
+_READ_ONLY: Final = int(Status.FENCED)
+_WANTS_CONFLICTS: Final = FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS
+_Conflicting = tuple[tuple[int, int], Told | PagedConflict]
+"""((the coordinator's number, the request id), the local versions that the write's coordinator had missed)."""
+
+
+class ExtendedReplica(Replica):
+    def __init__(self, node: NodeContext) -> None:
+        super().__init__(node.parts)
+        self._node = node
+        self._storage = node.storage
+        self._contests = ConflictReplies(node.ports, node.storage.pages)
+        self._early: dict[int, EarlyResult] = {}
+        """The latest early result from each coordinator, kept until the write that it belongs to arrives."""
+        self._on_conflict: CommitCallback = self._report_conflict
+
+    def handlers(self) -> dict[type, Handler]:
+        return {
+            **super().handlers(),
+            PartialWrite: self.on_partial_write,
+            PagesPush: self.on_pages_push,
+            EarlyResult: self.on_early_result,
+            Conflict: self._node.peers.dispatch.on_reply,
+        }
+
+    # --- Writes ---
+
+    def on_partial_write(self, member: int, message: PartialWrite, age_ms: float) -> None:
+        """Handle a write sent as a delta. If it does not apply to the local record, ask for the whole record."""
+        key, previous_digest = message.key, message.previous_digest
+        stored = self._stored_body(key, previous_digest)
+        body = b"" if stored is None else edited(stored, message.edits)
+        if stored is None or digest_of(key, body) != message.digest:
+            self._node.ports.count("partial_writes_refused")
+            self._send(member, WriteReply(message.id, Status.WANTS_WHOLE))
+            return
+        whole = Write(message.id, message.remaining_ms, message.ring_version, key, body, message.flags, previous_digest)
+        self.on_write(member, whole, age_ms, True)
+
+    def _stored_body(self, key: bytes, digest: int) -> bytes | None:
+        """The encoded local record of `key`, or None if it is absent, unreadable, or has another digest."""
+        try:
+            stored = self._storage.records.read(key)
+        except StorageError:
+            return None
+        return stored[2] if stored is not None and stored[0] == digest else None
+
+    def on_pages_push(self, member: int, message: PagesPush, age_ms: float) -> None:
+        try:
+            if not self._node.read_only_mode.reason:
+                self._storage.pages.take(message)
+        except StorageError:
+            # Only count the error. The write that needs these pages follows, and will notice that they are missing.
+            self._node.ports.count("records_not_repaired")
+
+    def _merge(
+        self, origin: tuple[int, int], key: bytes, body: bytes, flags: int, previous_digest: int, is_checked: bool
+    ) -> None:
+        view, synced = self._node.view, bool(flags & FLAG_FSYNC)
+        if view.has_bucket_epochs and view.discards(key):
+            self._acknowledge(origin, True)
+            return
+        stored = self._after_commit(origin, key, previous_digest) if self._early else self._on_committed
+        if flags & FLAG_REGISTER:
+            self._storage.registers.learn(key, body, synced, self._on_committed, origin)
+            return
+        conflict: CommitCallback | None = None
+        if flags & _WANTS_CONFLICTS:
+            conflict = self._on_conflict
+            if self._node.bootstrap.may_lack_writes(key):
+                stored, conflict = self._acknowledge_uncertain, partial(self._report_conflict, status=_UNCERTAIN)
+        last_write_wins = bool(flags & FLAG_LAST_WRITE_WINS)
+        self._storage.records.merge(
+            key, body, last_write_wins, synced, stored, origin, previous_digest, conflict, flags, is_checked, True
+        )
+
+    def _on_write_error(self, member: int, message: Write, age_ms: float, error: StorageError) -> None:
+        if isinstance(error, PagesMissing):
+            self._storage.pages.defer(member, message, age_ms, error)
+        else:
+            super()._on_write_error(member, message, age_ms, error)
+
+    def _acknowledge_uncertain(self, origin: tuple[int, int], durable: bool) -> None:
+        """Acknowledge a write as `UNCERTAIN`: this replica is bootstrapping, so it cannot report missed versions."""
+        self._send(origin[0], WriteReply(origin[1], _UNCERTAIN if durable else _READ_ONLY))
+
+    def _report_conflict(self, conflicting: _Conflicting, durable: bool, status: int = _CONFLICT) -> None:
+        (member, number), found = conflicting
+        if not durable:
+            self._send(member, WriteReply(number, _READ_ONLY))
+        elif isinstance(found, PagedConflict):
+            self._contests.tell(found, partial(self._send_conflict, member, number, status))
+        else:
+            self._send_conflict(member, number, status, found)
+
+    def _send_conflict(self, member: int, number: int, status: int, found: Told | Status) -> None:
+        if isinstance(found, Status):
+            self._send(member, WriteReply(number, found))
+        else:
+            self._send(member, Conflict(number, status, found[0], found[1]))
+
+    # --- Early results (`node.available.merging.put`) ---
+
+    def on_early_result(self, member: int, message: EarlyResult, age_ms: float) -> None:
+        self._early[member] = message
+
+    def _after_commit(self, origin: tuple[int, int], key: bytes, previous_digest: int) -> CommitCallback:
+        early = self._early.pop(origin[0], None)
+        if early is None or early.write_id != origin[1] or self._stored_body(key, previous_digest) is None:
+            return self._on_committed
+        return partial(self._use_early_result, early)
+
+    def _use_early_result(self, early: EarlyResult, origin: tuple[int, int], durable: bool) -> None:
+        member, number = origin
+        self._send(member, WriteReply(number, _ANSWERED if durable else _READ_ONLY))
+        if durable:
+            self._node.peers.dispatch.on_reply(member, ForwardReply(early.id, early.result), 0.0)
+
+    # --- Hints ---
+
+    def _keep_hint(self, member: int, message: HintedWrite, age_ms: float, record: Record) -> None:
+        if record.elements and self._awaits_pages(member, message, age_ms, record):
+            return
+        callback: Callable[[Any, bool], None] = self._on_committed
+        argument: Any = (member, message.id)
+        if message.flags & _WANTS_CONFLICTS:
+            others = self._conflict_with_hints(message.key, record, message.flags)
+            if others is not None:
+                callback, argument = self._on_conflict, (argument, others)
+        self._storage.hints.keep(message.replica, message.key, message.body, message.flags, 0, callback, argument)
+
+    def _awaits_pages(self, member: int, message: HintedWrite, age_ms: float, record: Record) -> bool:
+        """If pages of the hinted collection are missing here, defer the hint until they are fetched, and return True.
+        Raises `Overloaded` if the collection is too large to copy; the coordinator then keeps the hint itself."""
+        missing = self._storage.pages.lacking(message.key, message.body)
+        if missing is None:
+            return False
+        reached = sum([self._node.peers.usable(one) for one in self._view.placement_of(message.key).read_replicas])
+        is_needed = reached < self._view.bucket_of(message.key).w
+        if paged_bytes(record) > (self._storage.hints.bytes_max if is_needed else ELEMENTS_BYTES_MAX):
+            raise Overloaded("the collection is too large for a hint at a fallback", 1_000)
+        self._storage.pages.defer(member, message, age_ms, missing)
+        return True
+
+    def _conflict_with_hints(self, key: bytes, record: Record, flags: int) -> Told | PagedConflict | None:
+        """The versions in this node's hints for `key` that the coordinator of `record` had missed."""
+        held = self._storage.hints.held(self._view.placement_of(key).write_replicas, key)[0]
+        if held is None:
+            return None
+        values, last_write_wins = self._storage.values, bool(flags & FLAG_LAST_WRITE_WINS)
+        merged = values.merged(key, held, record)
+        if last_write_wins:
+            merged = values.resolved(merged)
+        merged = record if merged == record else merged
+        found = told(flags, record, merged, encode_record(held), last_write_wins, held)
+        return None if found is None else conflict_if_paged(key, merged, flags, found)
+
+    # --- Reads of registers ---
+
+    def on_read(self, member: int, message: Read, age_ms: float) -> None:
+        tails = self._storage.tails
+        if tails.busy and tails.has_key(message.key):
+            tails.when_key_applied(message.key, partial(self._on_applied, member, message, age_ms))
+        else:
+            super().on_read(member, message, age_ms)
+
+    def _on_applied(self, member: int, message: Read, age_ms: float, is_applied: bool) -> None:
+        if is_applied:
+            super().on_read(member, message, age_ms)
+        else:
+            self._send(member, ReadReply(message.id, Status.NOT_READY))
+
+    def _may_answer(self, key: bytes) -> bool:
+        view = self._node.view
+        if not view.serves:
+            return False
+        return not (view.has_registers and view.bucket_of(key).serialised and self._storage.registers.doubts(key))
+
+    def awaits_sync(self, key: bytes) -> bool:
+        return key in self._storage.registers.syncing
+
+    def _send_record(self, member: int, key: bytes, reply: ReadReply) -> None:
+        """Send the record. If it is a register that is being fsynced, wait for that first: the reader treats the reply
+        as a consensus vote, which must survive a power failure."""
+        if self.awaits_sync(key):
+            self._storage.commits.wait(True, self._on_synced, (member, reply))
+        else:
+            super()._send_record(member, key, reply)
+
+    def _on_synced(self, answer: tuple[int, ReadReply], durable: bool) -> None:
+        member, reply = answer
+        self._send(member, reply if durable else ReadReply(reply.id, _READ_ONLY))

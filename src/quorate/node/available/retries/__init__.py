@@ -1,0 +1,8 @@
+"""Retried writes: a put or delete with an operation id takes effect at most once, however often it is sent.
+
+Read `values.versions.attempts` first, then `repeats`. Invariants:
+
+- Readers see at most one attempt at a write, and none after a later write has replaced any of them.
+- A retry is applied only with proof that no earlier attempt took effect, or while the client's first call is still
+  open. Otherwise its outcome is "unknown".
+"""

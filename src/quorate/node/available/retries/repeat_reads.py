@@ -1,0 +1,158 @@
+"""What a coordinator must learn from other nodes before it writes a put.
+
+`catch_up` reads the key's other replicas. That is needed if the put is a retry (`repeats`), if its context had no room
+for all counter totals (`values.crdt.sums`), or if it must keep expired members of a collection (`values.plain.unread`).
+
+A replica's record then shows whether a newer write has replaced the put's first attempt. But a fallback holds only
+hints, and a `values.plain.second_round` involves other nodes' versions. There `unless_ended` asks all members
+(`replica.retries.deduplication`).
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from quorate.base.errors import PeerError, StorageError
+from quorate.base.failure import Failure
+from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.messages import Read
+from quorate.dynamo.requests import GetResult
+from quorate.dynamo.ring.view import Placement
+from quorate.dynamo.versions.record import decode_record
+from quorate.dynamo.versions.version_vectors import descends, join
+from quorate.net.messages import Status
+from quorate.net.waits import Wait, run, together
+from quorate.node.available.retries.repeats import is_repeat, is_within_call, needs_version
+from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.late_attempts import Question
+from quorate.replica.new_versions import FirstRound
+from quorate.replica.retries.deduplication import covered, may_have_dropped_since
+from quorate.storage.commit_queue import no_waiter
+from quorate.values.crdt.removals import overlap
+from quorate.values.pages.layout import may_be_paged
+from quorate.values.plain.operations import FORGOTTEN, shows
+from quorate.values.requests import PutRequest
+from quorate.values.versions.attempts import name_of_put
+from quorate.values.versions.contexts import context_of
+from quorate.values.versions.retention import may_have_dropped
+
+_NOT_LOOKED_UP: Final = "an earlier attempt may have been done, and could not be looked up; retry later"
+_INTERRUPTED: Final = Failure(
+    "unknown", "an earlier attempt may have been done, and the search for it was interrupted; retry later"
+)
+
+_Found = tuple[list[bytes], list[int]]
+"""The records that were read, and the replicas whose answers were needed but did not arrive."""
+
+
+async def catch_up(node: NodeContext, put: Put, request: PutRequest) -> int | Failure:
+    """Merge the other replicas' records into this node's. Returns the time that the put has left, or a failure."""
+    bucket, placement, key, timeout_ms = put.bucket, put.placement, put.key, put.timeout_ms
+    clock, version = node.ports.clock, node.view.version
+    ends_ms = clock.monotonic_ms() + timeout_ms
+    optional = not is_repeat(request) or is_within_call(request)
+    # Give the read only part of the timeout. If the network has just split, the read times out, and the put still needs
+    # time to write to fallbacks.
+    read_ms = max(1, timeout_ms // (4 if optional else 2))
+    reads = [_read_near(node, put, read_ms)]
+    if not optional or _lacks_version(node, key, request):
+        reads += [_read_far(node, put, replicas) for replicas in placement.far]
+    found = await together([Wait[_Found](partial(run, read)) for read in reads])
+    paged = [body for bodies, _ in found for body in bodies if may_be_paged(body)]
+    await together([node.storage.pages.fetched(0, key, body) for body in paged])
+    # Discard copies that took too long to fetch. The key may have been deleted and its tombstone purged since, and they
+    # would revive it.
+    if paged and clock.monotonic_ms() > ends_ms:
+        return Failure("unknown", f"{_NOT_LOOKED_UP}: fetching the key's collection took too long")
+    try:
+        for bodies, _ in found if node.view.version == version else ():
+            for body in bodies:
+                node.storage.merge(key, body, bucket, no_waiter, None)
+    except (StorageError, PeerError) as error:
+        return Failure("unknown", f"{_NOT_LOOKED_UP}: this node cannot store what the others hold: {error}")
+    silent = [member for _, members in found for member in members]
+    if silent and not optional:
+        return node.peers.failure("unknown", _NOT_LOOKED_UP, silent)
+    return max(1, int(ends_ms - clock.monotonic_ms()))
+
+
+def _lacks_version(node: NodeContext, key: bytes, request: PutRequest) -> bool:
+    """True if the put must build on the version that its client read, and this replica does not have that yet."""
+    context = request.context
+    if context is None or not needs_version(context):
+        return False
+    try:
+        record = node.storage.records.previous(key)[0]
+    except StorageError:
+        return False  # No need to read more: the put will read the same record, and fail with this error.
+    return record is None or not descends(record.clock, context.clock)
+
+
+async def _read_near(node: NodeContext, put: Put, timeout_ms: int) -> _Found:
+    """Read the reachable replicas in this region. `repeats.judge` accounts for the unreachable ones."""
+    usable = node.peers.usable
+    r = min(put.bucket.properties.r_before_write, 1 + sum(map(usable, put.placement.other_read_replicas)))
+    if r == 1:
+        return [], []
+    get = node.new_get(put.bucket, put.placement, put.key, r, timeout_ms)
+    result: GetResult | Failure = await Wait(get.start)
+    # The get can fail although enough replicas answered (for example, bootstrapping ones), so count the answers.
+    too_few = isinstance(result, Failure) and len(get.tally.answers) < r
+    return [get.merged] if get.merged else [], list(filter(usable, get.tally.awaited)) if too_few else []
+
+
+async def _read_far(node: NodeContext, put: Put, replicas: tuple[int, ...]) -> _Found:
+    """Read the replicas in another region, whose writes may not have arrived here yet."""
+    peers, version = node.peers, node.view.version
+    asked = list(filter(peers.usable, replicas))
+    needed = min(len(asked), overlap(len(replicas), put.bucket.w, put.bucket.w))
+    work_ms = (put.timeout_ms - peers.patience_ms(asked)) / 2
+    if work_ms <= 0:
+        return [], asked
+    found = await answers(peers, asked, lambda number: Read(number, put.timeout_ms, version, put.key, True), work_ms)
+    known = {member: one.body for member, one in found.items() if one.status in (Status.OK, Status.ABSENT)}
+    silent = [member for member in asked if member not in known] if len(known) < needed else []
+    return list(dict.fromkeys(filter(None, known.values()))), silent
+
+
+def question_before(
+    node: NodeContext, placement: Placement, key: bytes, request: PutRequest, first: FirstRound | None
+) -> Question | None:
+    """The question to ask the members before writing `request`, or None if there is no need. For a second round,
+    `first` is the put's first round."""
+    if first is None and (placement.coordinates or not is_repeat(request)):
+        return None
+    storage = node.storage
+    try:
+        held = (
+            storage.records.previous(key)[0]
+            if placement.coordinates
+            else storage.hints.held(placement.write_replicas, key)[0]
+        )
+    except StorageError:
+        return None  # No need to ask: the put will read the same record, and fail with this error.
+    here = context_of(held)
+    if first is None:
+        is_open = may_have_dropped(here.ended) and not shows(held, request.operation)
+        return Question(key, here.clock, [request.operation]) if is_open else None
+    body, told, _ = first
+    own = decode_record(body).siblings[0]
+    if any(may_have_dropped_since(own.ended, one.ended) for one in (told, here)):
+        return Question(key, join(told.clock, here.clock), [name_of_put(own)])
+    return None
+
+
+async def unless_ended(node: NodeContext, question: Question, timeout_ms: int) -> int | Failure:
+    """Ask the members whether the put's first attempt was replaced. Returns the time left if it was not."""
+    clock, version = node.ports.clock, node.view.version
+    ends_ms = clock.monotonic_ms() + timeout_ms
+    await node.late_attempts.ask(question, timeout_ms)
+    try:
+        if covered(node.storage.deduplication.of(question.key, question.operations[0]), question.clock):
+            return Failure("unknown", FORGOTTEN)
+    except StorageError:
+        return _INTERRUPTED
+    left_ms = int(ends_ms - clock.monotonic_ms())
+    return left_ms if left_ms > 0 and node.view.version == version else _INTERRUPTED

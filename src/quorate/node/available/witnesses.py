@@ -1,0 +1,62 @@
+"""Counts the true replicas, as opposed to fallbacks, that have stored a removal.
+
+If only fallbacks stored such a write, the old value could reappear when the replicas return (`values.crdt.removals`).
+"""
+
+from __future__ import annotations
+
+from quorate.base.errors import StorageError
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.node.common.context import NodeContext
+from quorate.values.crdt.removals import overlap
+from quorate.values.plain.results import got
+from quorate.values.requests import PutRequest
+
+
+class Witnesses:
+    """Counts the replicas that have stored one write. The write needs `needed` of them, including one that is not still
+    catching up on missed writes."""
+
+    __slots__ = ("_missing", "_stored", "is_complete", "needed")
+
+    def __init__(self, node: NodeContext, placement: Placement, key: bytes, needed: int) -> None:
+        self.needed = needed
+        self._missing = list(placement.other_read_replicas)
+        self._stored = int(placement.coordinates)
+        self.is_complete = placement.coordinates and not node.bootstrap.may_lack_writes(key)
+
+    def on_stored(self, member: int, complete: bool) -> None:
+        if member in self._missing:
+            self._missing.remove(member)
+            self._stored += 1
+            self.is_complete = self.is_complete or complete
+
+    def suffice(self) -> bool:
+        return self.is_complete and self._stored >= self.needed
+
+    def may_suffice(self, node: NodeContext) -> bool:
+        """True if enough replicas would have the write once every reachable one has stored it."""
+        usable = 0
+        for member in self._missing:
+            usable += int(node.peers.usable(member))
+        return (self.is_complete or usable > 0) and self._stored + usable >= self.needed
+
+
+def witnesses_of(
+    node: NodeContext, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
+) -> Witnesses | None:
+    """The `Witnesses` for a removal, or None if the normal write quorum is enough."""
+    if request.strict or bucket.is_strict(placement):
+        return None
+    witnesses = Witnesses(node, placement, key, overlap(len(placement.read_replicas), bucket.w, w))
+    if witnesses.may_suffice(node) or not _holds_value(node, key):
+        return witnesses
+    return Witnesses(node, placement, key, 1)
+
+
+def _holds_value(node: NodeContext, key: bytes) -> bool:
+    try:
+        record = node.storage.records.previous(key)[0]
+    except StorageError:
+        return False
+    return got(record, 0, node.ports.clock.wall_ms()).found

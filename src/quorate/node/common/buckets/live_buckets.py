@@ -1,0 +1,179 @@
+"""Directs clients' requests to a bucket's live *epoch*: its contents since it was last deleted or replaced.
+
+A request arrives with a bucket's name, and continues with the name plus the epoch's id (`metadata.bucket_epochs`). If
+that epoch is *retired* (deleted or replaced) during the request, a read restarts in the live one. So does a write that
+has done nothing yet. A write that may have been stored ends as unknown: repeating it could bring back a deleted value.
+A write to a DynamoDB table never restarts: it would put an item of the deleted table into the next one of that name.
+
+The steps of a transaction stay in the epoch where it began, so that its provisional writes can always find its outcome.
+A write waits while its bucket is *closed*, that is, while its entry is being removed from the ring
+(`node.upkeep.buckets.vacant_buckets`).
+
+The coordinator calls this only for a read-only bucket, or in a cluster that has deleted or replaced a bucket.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from quorate.base.failure import Code, Failure
+from quorate.base.keyspace import (
+    bucket_name,
+    bucket_of_storage_key,
+    is_same_key,
+    key_hash,
+    storage_key,
+)
+from quorate.dynamo.requests import GetRequest
+from quorate.dynamo.ring.buckets import is_read_only
+from quorate.dynamo.versions.record import Context
+from quorate.metadata.table_names import BUCKET_PREFIX
+from quorate.node.common.component import Component
+from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.values.elements.changes import IF_UNCHANGED
+from quorate.values.leased_writes import takes_data
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import (
+    COMMIT,
+    COMMIT_ALL,
+    GUARD,
+    NO_VERSION,
+    PREPARE,
+    RESERVE,
+    RUN,
+    is_ordinary,
+)
+
+Reply = Callable[[Any], None]
+
+RETIRED: Final = Code.BUCKET_REPLACED.value
+RING_DELAY_MS: Final = 50
+"""How long a write waits for this node to get a newer ring, after another node has reported the bucket as deleted or
+replaced."""
+CLOSED_WAIT_MS: Final = 2_000
+
+
+def is_refusal(result: object) -> bool:
+    """True if a request did nothing because its bucket epoch is retired."""
+    return isinstance(result, Failure) and result.kind == "unavailable" and result.code is Code.BUCKET_REPLACED
+
+
+def _needs_live(request: GetRequest | PutRequest) -> bool:
+    """True if the request must be refused in a retired bucket epoch. False for the steps that finish a transaction."""
+    step = request.step if isinstance(request, PutRequest) else None
+    return step is None or is_ordinary(step) or step.action in (PREPARE, GUARD, COMMIT, COMMIT_ALL, RUN, RESERVE)
+
+
+def _begins_a_write(put: PutRequest) -> bool:
+    """True if `put` starts a new write. False if it only finishes an earlier write, or has a condition that can never
+    hold and so cannot change anything."""
+    if put.origin_node is not None and not takes_data(put.changes):
+        return False
+    if put.step is not None and not is_ordinary(put.step):
+        return put.step.action in (PREPARE, COMMIT, COMMIT_ALL, RUN)
+    is_never_met = put.condition == IF_UNCHANGED and put.context is not None and put.context.clock == NO_VERSION
+    return put.delivery is None or not is_never_met
+
+
+class LiveBuckets(Component):
+    def of_get(self, request: GetRequest) -> GetRequest:
+        stored = self._view.bucket_epochs.read_as(request.bucket)
+        return request if stored is request.bucket else replace(request, bucket=stored)
+
+    def of_put(self, request: PutRequest, reply: Reply, remaining_ms: int) -> tuple[PutRequest, Reply] | None:
+        """Direct a put to its bucket's live epoch, and return the put and the callback to use. None if the put has been
+        refused, or will start again later."""
+        table = self._view.bucket_epochs
+        if not _needs_live(request):
+            return request, reply
+        if table.closed and table.is_closed(request.bucket):
+            self._when_open(request, reply, remaining_ms)
+            return None
+        if not table.is_retired(request.bucket):
+            return self.with_own_context(request), reply
+        may_be_done = request.delivery is not None and request.delivery.attempt > 0
+        is_table = request.bucket.startswith(BUCKET_PREFIX)
+        stays = may_be_done or (is_table and (remaining_ms > 0 or request.delivery is not None))
+        if stays or not is_ordinary(request.step) or request.bucket != bucket_name(request.bucket):
+            reply(Failure("unavailable", RETIRED))
+            return None
+        live = replace(request, bucket=table.live(request.bucket))
+        if not is_table:
+            reply = partial(self._on_put, request, live.bucket, reply, remaining_ms, True)
+        return self.with_own_context(live), reply
+
+    def _when_open(self, request: PutRequest, reply: Reply, remaining_ms: int) -> None:
+        """Delay a write to a closed bucket until the next ring arrives, for at most `CLOSED_WAIT_MS`. Forwarded writes
+        and steps of transactions fail immediately instead."""
+
+        def end(is_newer: bool) -> None:
+            if is_newer:
+                self._node.put(request, reply)
+            else:
+                reply(Failure("unavailable", RETIRED))
+
+        # A write to a DynamoDB table does not wait either. The table was deleted, and the next ring may remove the
+        # `conflicts=none` setting that the write relies on.
+        is_table = request.bucket.startswith(BUCKET_PREFIX)
+        if remaining_ms or request.delivery is not None or not is_ordinary(request.step) or is_table:
+            end(False)
+        else:
+            self._node.rings.newer(self._view.version, CLOSED_WAIT_MS).start(end)
+
+    def has_ended(self, stored: bytes) -> bool:
+        """True if no write may begin in this bucket epoch now."""
+        table = self._view.bucket_epochs
+        return table.is_retired(stored) or table.is_closed(stored)
+
+    def read_only_refusal(self, stored: bytes, put: PutRequest | None) -> Failure | None:
+        """For a read-only bucket: the failure to return if the request starts a new write. None for a read, a bulk
+        load, or a step that finishes an earlier write."""
+        if (put is None or _begins_a_write(put)) and self._view.bucket_epochs.is_live(stored):
+            return Failure("caller", is_read_only(bucket_name(stored)))
+        return None
+
+    def ends(self, key: bytes, waiting: Sequence[WaitingRequest]) -> bool:
+        """True if the bucket of `key` was deleted or replaced. The caller must then fail the `waiting` requests with
+        `RETIRED`. This wraps their reply callbacks, so that those that had no effect restart in the live epoch."""
+        if not self._view.bucket_epochs.is_retired(bucket_of_storage_key(key)):
+            return False
+        ended = [one for one in waiting if _needs_live(one.request)]
+        for one in ended:
+            one.reply = partial(self._again, one.request, one.reply)
+        return bool(ended)
+
+    def _again(self, request: GetRequest | PutRequest, reply: Reply, result: object) -> None:
+        if not is_refusal(result):
+            reply(result)
+        elif isinstance(request, GetRequest):
+            self._node.get(request, reply)
+        elif request.bucket.startswith(BUCKET_PREFIX):
+            reply(result)
+        else:
+            self._node.put(request, reply)
+
+    def _on_put(
+        self, request: PutRequest, tried: bytes, reply: Reply, remaining_ms: int, may_wait: bool, result: object
+    ) -> None:
+        if is_refusal(result) and self.has_ended(tried):
+            self._node.put(request, reply, remaining_ms)
+        elif is_refusal(result) and may_wait:
+            again = partial(self._on_put, request, tried, reply, remaining_ms, False, result)
+            self._node.ports.scheduler.call_later(RING_DELAY_MS, again)
+        else:
+            reply(result)
+
+    def with_own_context(self, request: PutRequest) -> PutRequest:
+        """If the put's context was read before the bucket was deleted or replaced, swap it for one that matches no
+        version. The old vector clock says nothing about the bucket's new contents."""
+        seen = request.context
+        if seen is None or not seen.key_hash:
+            return request
+        own = key_hash(storage_key(0, request.bucket, request.key))
+        if seen.key_hash == own or not is_same_key(seen.key_hash, own):
+            return request
+        return replace(request, context=Context(NO_VERSION if request.condition == IF_UNCHANGED else {}, 0, own))

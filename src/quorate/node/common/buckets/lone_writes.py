@@ -1,0 +1,136 @@
+"""Detects *lone* writes: those with w=1, made while this node is cut off and may have missed their bucket's deletion.
+
+A write is not lone if the node has *contact*: a recent answer from another member of its region
+(`replica.late_write_rules`). While w=1 writes arrive, the node keeps asking for such answers. After an idle period, a
+write waits for one, unless no member is reachable.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from quorate.base.errors import Overloaded
+from quorate.base.failure import Failure
+from quorate.base.keyspace import ALL_BUCKETS
+from quorate.dynamo.gossip.answers import answer
+from quorate.node.common.buckets.messages import ContactAsk, ContactReply
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.replica.late_write_rules import CONTACT_MS
+from quorate.values.requests import PutRequest
+
+ASKED_MAX: Final = 3
+ASK_INTERVAL_MS: Final = 100
+WAIT_MS_MAX: Final = 200
+WAITING_MAX: Final = 1_024
+
+Reply = Callable[[Any], None]
+
+
+class _Waiting(NamedTuple):
+    request: PutRequest
+    reply: Reply
+    is_forwarded: bool
+    caught_up: bool
+    ends_ms: float
+
+
+class LoneWrites(Component):
+    """Tracks this node's contact with its region, and delays w=1 writes while it renews that contact."""
+
+    def __init__(self, node: NodeContext) -> None:
+        super().__init__(node)
+        self._clock = node.ports.clock
+        self._spans = node.storage.lone_spans
+        self._contact_until_ms = self._renew_ms = self._ask_ms = float("-inf")
+        self._is_alone = False
+        """True if this node has given up waiting for an answer. Writes then run without delay until contact returns."""
+        self._waiting: list[_Waiting] = []
+        self.on_lone_write: Callable[[], None] = lambda: None
+
+    def neighbours(self) -> tuple[int, ...]:
+        return tuple(filter(self._view.is_near, self._view.other_numbers))
+
+    def to_ask(self) -> list[int]:
+        peers = self._node.peers
+        return [member for member in peers.nearest_first(self.neighbours(), 0) if peers.usable(member)][:ASKED_MAX]
+
+    def has_contact(self) -> bool:
+        """True if a member answered so recently that this node cannot have missed a completed bucket deletion."""
+        return self._clock.monotonic_ms() < self._contact_until_ms
+
+    def renew(self) -> None:
+        now_ms = self._clock.monotonic_ms()
+        if now_ms < self._ask_ms:
+            return
+        members = self.to_ask()
+        if members:
+            self._ask_ms = now_ms + ASK_INTERVAL_MS
+        # The region's only member needs no contact: no bucket can be deleted or replaced while it is unreachable.
+        elif not self.neighbours():
+            self._on_contact(now_ms)
+        for member in members:
+            asked = answer(self._node.peers, member, partial(ContactAsk, bucket=ALL_BUCKETS), CONTACT_MS)
+            asked.start(partial(self._on_answer, member, now_ms))
+
+    def delays(self, request: PutRequest, reply: Reply, is_forwarded: bool, caught_up: bool, timeout_ms: int) -> bool:
+        """Check contact before a w=1 write. True if the caller must not run the write: it has been queued until a
+        member answers, or refused."""
+        now_ms = self._clock.monotonic_ms()
+        if now_ms < self._renew_ms:
+            return False
+        self.renew()
+        if now_ms < self._contact_until_ms:
+            return False
+        if not self._is_alone and len(self._waiting) < WAITING_MAX and self.to_ask():
+            self._waiting.append(_Waiting(request, reply, is_forwarded, caught_up, now_ms + timeout_ms))
+            give_up = partial(self._give_up, self._waiting)
+            self._node.ports.scheduler.call_later(min(WAIT_MS_MAX, timeout_ms / 2), give_up)
+            return True
+        self._give_up(self._waiting)
+        try:
+            self._spans.note()
+        except Overloaded as error:
+            reply(self._node.load.put_failed(Failure("overloaded", str(error), [], error.retry_after_ms)))
+            return True
+        self.on_lone_write()
+        return False
+
+    def _on_answer(self, member: int, asked_ms: float, reply: ContactReply | None) -> None:
+        if reply is None:
+            if self._waiting and not self.to_ask():
+                self._give_up(self._waiting)
+        elif reply.changed <= self._view.bucket_epochs.changed:
+            self._on_contact(asked_ms)
+        else:
+            rings = self._node.rings
+            rings.ask(member, reply.changed)
+            rings.when_newer(reply.changed - 1, partial(self._on_contact, asked_ms))
+
+    def _on_contact(self, asked_ms: float) -> None:
+        self._contact_until_ms = max(self._contact_until_ms, asked_ms + CONTACT_MS)
+        self._renew_ms = self._contact_until_ms - CONTACT_MS / 2
+        if self.has_contact():
+            self._is_alone = False
+            self._start_waiting()
+
+    def _give_up(self, waiting: list[_Waiting]) -> None:
+        if waiting is self._waiting and not self.has_contact():
+            self._is_alone = True
+            self._start_waiting()
+
+    def _start_waiting(self) -> None:
+        node = self._node
+        waiting, self._waiting = self._waiting, []
+        for one in waiting:
+            left_ms = int(one.ends_ms - self._clock.monotonic_ms())
+            if left_ms <= 0:
+                one.reply(node.load.put_failed(Failure("unavailable", "the time ran out before the write began")))
+            elif one.is_forwarded:
+                node.put(one.request, one.reply, left_ms, one.caught_up)
+            else:
+                node.put(replace(one.request, timeout_ms=left_ms), one.reply, 0, one.caught_up)

@@ -1,0 +1,63 @@
+"""The messages about deleted buckets, and about writes that may have missed a deletion."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta
+
+from quorate.base.ranges import (
+    Bucket,
+    BucketOrAll,
+    Count,
+)
+from quorate.metadata.bucket_epochs import FREED_TOGETHER_MAX
+from quorate.net.messages import PeerMessage
+
+
+class DroppedReply(PeerMessage, frozen=True, tag=111):
+    id: Count
+    finished: Count
+    """A ring version. The sender has finished the transactions in all buckets that were deleted or replaced up to that
+    version."""
+
+
+class DroppedAsk(PeerMessage, frozen=True, tag=110):
+    """Asks a member up to which ring version it has finished the transactions in deleted buckets."""
+
+    id: Count
+
+    replies = (DroppedReply,)
+
+
+class VacantReply(PeerMessage, frozen=True, tag=119):
+    id: Count
+    buckets: Annotated[list[Bucket], Meta(max_length=FREED_TOGETHER_MAX)]
+
+
+class VacantAsk(PeerMessage, frozen=True, tag=118):
+    """Asks a member which of `buckets` are empty in its store. A member whose ring is older than `ring_version` reports
+    none as empty."""
+
+    id: Count
+    ring_version: Count
+    buckets: Annotated[list[Bucket], Meta(max_length=FREED_TOGETHER_MAX)]
+
+    replies = (VacantReply,)
+
+
+class ContactReply(PeerMessage, frozen=True, tag=121):
+    id: Count
+    changed: Count
+    """The ring version in which the sender last saw a bucket deleted or replaced."""
+    live_ms: Count | None
+    """How long ago the sender saw the requested bucket deleted or replaced, or None if it does not know."""
+
+
+class ContactAsk(PeerMessage, frozen=True, tag=120):
+    """Asks a member when buckets were last deleted or replaced (`replica.late_write_rules`)."""
+
+    id: Count
+    bucket: BucketOrAll
+
+    replies = (ContactReply,)

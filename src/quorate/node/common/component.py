@@ -1,0 +1,41 @@
+"""The base class of a node's components: the objects that each do one job, off the path of gets and puts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
+from quorate.interface.store import Admin
+from quorate.net.waits import run
+from quorate.node.common.context import NodeContext
+
+Reply = Callable[[Admin | Failure], None]
+
+
+class Component:
+    """Gives a subclass short names for the node's shared parts."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._ports = node.ports
+        self._read_only_mode = node.read_only_mode
+        self._view = node.view
+        self._peers = node.peers
+        self._load = node.load
+        self._rings = node.rings
+        self._storage = node.storage
+        self._bootstrap = node.bootstrap
+
+
+def run_command(command: Coroutine[Any, Any, Admin | Failure], reply: Reply) -> None:
+    """Run an operator's command, and reply with its result. A `CallerError` becomes a `Failure`."""
+
+    async def result() -> Admin | Failure:
+        try:
+            return await command
+        except CallerError as error:
+            return Failure("caller", str(error))
+
+    run(result(), reply)

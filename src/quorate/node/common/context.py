@@ -1,0 +1,100 @@
+"""The shared parts of a node. Each subfolder of `node/` reaches the rest of the node through them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from quorate.base.limits import BYTES_PER_MS_MIN, REQUEST_TIMEOUT_DEFAULT_MS, REQUEST_TIMEOUT_MAX_MS
+from quorate.base.node_ports import Ports
+from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.load import Load
+from quorate.dynamo.parts import Parts
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.get_operation import GetOperation
+from quorate.dynamo.quorum.jobs import partition_of
+from quorate.dynamo.requests import GetRequest, PutReply
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.store.bootstrap import Bootstrap
+from quorate.dynamo.versions.record import Context
+from quorate.interface.store import ExpiryRequest
+from quorate.metadata.current_ring import CurrentRing
+from quorate.metadata.view import NodeView
+from quorate.node.common.parts.cross_region import CrossRegionReplication
+from quorate.node.common.parts.key_queues import KeyQueues
+from quorate.node.common.parts.late_attempts import LateAttempts
+from quorate.node.common.parts.peers import NodePeers
+from quorate.node.common.parts.write_holds import WriteHolds
+from quorate.replica.storage import NodeStorage
+from quorate.values.elements.changes import long_write_ms
+from quorate.values.requests import PutRequest
+
+
+class NodeContext:
+    """The parts of a node that all features share. The subclass `Router` implements the request methods."""
+
+    queues: KeyQueues
+    coordinator: Coordinator
+    """Coordinates ordinary gets and puts, as in the Dynamo paper (`node.available.plain.path`)."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        read_only_mode: ReadOnlyMode,
+        view: NodeView,
+        peers: NodePeers,
+        load: Load,
+        rings: CurrentRing,
+        storage: NodeStorage,
+        bootstrap: Bootstrap,
+    ) -> None:
+        self.ports = ports
+        self.read_only_mode = read_only_mode
+        self.view = view
+        self.peers = peers
+        self.load = load
+        self.rings = rings
+        self.storage = storage
+        self.bootstrap = bootstrap
+        self.parts = Parts(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
+        """The constructor's arguments as one object, which is how the classes in `dynamo/` take them."""
+        self.write_holds = WriteHolds(ports.clock)
+        self.cross_region = CrossRegionReplication(ports, read_only_mode, view, peers, rings, storage)
+        self.late_attempts = LateAttempts(ports, read_only_mode, view, peers, load, storage)
+        self.on_second_round: Callable[[bytes, bytes, Context], None] | None = None
+        """A hook for the simulator, called when a put writes again to replace versions that its coordinator missed."""
+
+    def place(self, bucket: BucketView, name: bytes, key: bytes) -> tuple[int, Placement]:
+        """The partition of a key, and its replicas."""
+        partition = partition_of(bucket, name, key)
+        return partition, bucket.placements[partition]
+
+    def put_limit_ms(self, request: PutRequest, size_bytes: int, changes: int) -> int:
+        """A write's time limit: the client's if it gave one, or else this node's, extended for large writes."""
+        default_ms = self.ports.options.request_timeout_ms
+        if default_ms > REQUEST_TIMEOUT_DEFAULT_MS and request.operation:
+            # Cap the configured limit for a write with a request id. Other nodes compute the write's age from its
+            # remaining time, so all nodes must assume the same limit.
+            default_ms = REQUEST_TIMEOUT_DEFAULT_MS
+        default_ms += size_bytes // BYTES_PER_MS_MIN
+        if changes:
+            default_ms = long_write_ms(default_ms, changes)
+        return min(request.timeout_ms or default_ms, REQUEST_TIMEOUT_MAX_MS)
+
+    def waited_ms(self, request: PutRequest, left_ms: int) -> int:
+        """How long `request` has been running, given that `left_ms` of its time limit remain."""
+        return max(0, self.put_limit_ms(request, len(request.value), 0) - left_ms)
+
+    def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
+        """Prepare a get that this node coordinates, for callers that need each replica's answer."""
+        raise NotImplementedError
+
+    def get(self, request: GetRequest, reply: Callable[[Any], None], remaining_ms: int = 0) -> None:
+        raise NotImplementedError
+
+    def put(self, request: PutRequest, reply: PutReply, remaining_ms: int = 0, caught_up: bool = False) -> None:
+        """Coordinate or forward a write. `caught_up` is True if this node has just read the key from other replicas."""
+        raise NotImplementedError
+
+    def change_expiry(self, request: ExpiryRequest, reply: Callable[[Any], None]) -> None:
+        raise NotImplementedError

@@ -1,0 +1,104 @@
+"""Prepares a slow write in short steps, while other writes to its key wait.
+
+The write changes many members (`values.collections.long_writes`), or must filter the collection
+(`values.pages.selections`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.net.waits import pause, run
+from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.values.collections.long_writes import precomputing
+from quorate.values.pages.incremental_write import IncrementalWrite
+from quorate.values.pages.layout import roots_of
+from quorate.values.pages.page_set import PageSet
+from quorate.values.pages.selections import BEING_SELECTED, LongSelection
+from quorate.values.versions.write_rules import Rules
+
+PRECOMPUTATIONS_MAX: Final = 8
+"""How often one write is precomputed while its record keeps changing. After that, it runs in one long step."""
+_UNSAVED_PAGES_MAX: Final = 1_024
+"""Up to this many new pages stay in memory until the write stores its record. If there are more, they are saved
+early."""
+_HOLDER: Final = 0
+_TOO_LATE: Final = Failure(
+    "unavailable", "the write could not be prepared in time; change fewer members in one command"
+)
+_NOT_SELECTED: Final = Failure("overloaded", BEING_SELECTED, [], 100)
+_BROKEN: Final = Failure("unavailable", "an internal error has ended the write; the log has more")
+
+_Then = Callable[[Failure | None], None]
+
+
+def precompute(
+    node: NodeContext,
+    pages: PageSet,
+    incremental: IncrementalWrite,
+    rules: Rules,
+    one: WaitingRequest | None,
+    then: _Then,
+) -> None:
+    """Compute `incremental` in steps, put it into `pages`, and call `then`. After a failure, nothing has been written.
+
+    The timeout of the request `one` applies. With None, there is no timeout.
+    """
+
+    async def guarded() -> Failure | LongSelection | None:
+        await pause(node.ports, 0)
+        try:
+            return await _precompute(node, pages, incremental, rules, one)
+        except LongSelection as wanted:
+            return wanted
+        except StorageError:
+            pages.incremental = incremental
+            return None  # The write itself will fail with the same error.
+        except Exception:  # A bug must not leave the key locked.
+            then(_BROKEN)
+            raise
+
+    def end(result: Failure | LongSelection | None) -> None:
+        if isinstance(result, LongSelection):
+            assert one is not None, "only writes of always-writable buckets wait for selections"
+            select(node, result, one.ends_ms, then)
+        else:
+            then(result)
+
+    pages.incremental = None
+    run(guarded(), end)
+
+
+async def _precompute(
+    node: NodeContext, pages: PageSet, incremental: IncrementalWrite, rules: Rules, one: WaitingRequest | None
+) -> Failure | None:
+    ports, base = node.ports, incremental.base
+    base_roots = [] if base is None else roots_of(base.elements)
+    for roots in precomputing(pages, base, incremental, rules, ports.options.page_fanout):
+        if one is not None and (one.answered or ports.clock.monotonic_ms() > one.ends_ms):
+            return _TOO_LATE
+        if len(pages.made) > _UNSAVED_PAGES_MAX:
+            node.storage.pages.save(pages, _HOLDER, [*roots, *base_roots])
+        await pause(ports, 0)
+    pages.incremental = incremental
+    return None
+
+
+def select(node: NodeContext, wanted: LongSelection, ends_ms: float, then: _Then) -> None:
+    """Wait for the filtered collection `wanted`, but leave half the time until `ends_ms` for the write itself."""
+    waiting = [then]
+
+    def end(failure: Failure | None) -> None:
+        if waiting:
+            waiting.pop()(failure)
+
+    patience_ms = (ends_ms - node.ports.clock.monotonic_ms()) / 2
+    if patience_ms < 1:
+        end(_NOT_SELECTED)
+    else:
+        node.ports.scheduler.call_later(patience_ms, lambda: end(_NOT_SELECTED))
+    node.storage.pages.select(wanted, end)

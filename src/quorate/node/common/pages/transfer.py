@@ -1,0 +1,291 @@
+"""Moves the pages of large collections between nodes. Other messages carry only the small record with their roots.
+
+A writer sends its new pages ahead of the record, so the receiver usually has them all. Otherwise the message with the
+record waits while the receiver fetches the missing pages, or prepares a long merge. To the other protocols, this looks
+like a slow network. If the message times out, the fetched pages are kept for the next message about the key.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import PeerError, StorageError
+from quorate.base.failure import Failure
+from quorate.base.limits import (
+    COLLECTION_READ_BYTES_MAX,
+    PAGE_FETCHES_MAX,
+    PAGE_FETCHES_WAITING_MAX,
+    PAGES_ASKED_MAX,
+    PAGES_REPLY_BYTES_MAX,
+    PAGES_TIMEOUT_MS,
+)
+from quorate.dynamo.gossip.answers import answer
+from quorate.dynamo.quorum.messages import WriteReply
+from quorate.dynamo.versions.record_types import Record
+from quorate.net.messages import PeerMessage, Status
+from quorate.net.waits import pause, run
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.replica.pages.messages import PagesAsk, PagesOffer, PagesReply
+from quorate.replica.pages.selections import Selector
+from quorate.values.collections.members import TOO_MUCH
+from quorate.values.pages.missing import LongMerge, PagesMissing
+from quorate.values.pages.page_set import LEAF, PageSet, children_in, id_of, rows_in
+from quorate.values.pages.selections import LongSelection
+
+log: Final = logging.getLogger(__name__)
+
+_GONE: Final = Failure("unavailable", "no replica has sent a part of the collection; it may have changed meanwhile")
+_PATIENT_MISSES: Final = 3
+"""Once a read has met missing pages this many times, it also prefetches others, twice as many each time."""
+_PREFETCHED_DOUBLINGS_MAX: Final = 10
+
+_Fetch = tuple[Sequence[bytes], int, Callable[[bool], None], Record | None]
+"""A queued fetch: the roots, the member to ask first (0: any), the callback, and any record to merge afterwards."""
+
+
+class PageTransfer(Component):
+    """Serves this node's pages to peers, and fetches the pages that it lacks."""
+
+    def __init__(self, node: NodeContext) -> None:
+        super().__init__(node)
+        self._store = store = node.storage.pages
+        self._waiting: dict[bytes, deque[_Fetch]] = {}
+        """The queue of fetches for each storage key. The first one is running."""
+        self.fetching: dict[bytes, dict[bytes, None]] = {}
+        """For each storage key, the subtrees that its running fetch has completed."""
+        self._disconnections: dict[int, int] = {}
+        store.may_log = self.may_log
+        store.defer = self._defer
+        store.fetch = self.fetch
+        store.supply = self.supply
+        store.select = Selector(node.ports, store, self._read).select
+        node.peers.dispatch.register({PagesOffer: self._on_offer})
+        node.peers.dispatch.register({PagesAsk: self._on_ask, PagesReply: node.peers.dispatch.on_reply})
+
+    def on_disconnected(self, member: int) -> None:
+        """Drop the waiting messages from `member`, as if they had been lost with the connection."""
+        self._disconnections[member] = self._disconnections.get(member, 0) + 1
+
+    # --- sending ---
+
+    def may_log(self, key: bytes) -> bool:
+        """True if pages of `key` may be sent as patches (`page_log`). False if other regions store the key, because
+        they often lack the page that a patch applies to."""
+        return not self._view.placement_of(key).far
+
+    def _on_ask(self, member: int, message: PagesAsk, age_ms: float) -> None:
+        key, found, size_bytes = message.key, list[bytes](), 0
+        wanted = list(message.pages)
+        try:
+            for root in message.roots:
+                self._store.keeps(key, root)
+            for page in wanted:  # The list grows during the loop.
+                encoded = self._store.encoded(key, page)
+                if encoded is None:
+                    continue
+                found.append(encoded)
+                size_bytes += len(encoded)
+                if size_bytes >= PAGES_REPLY_BYTES_MAX or len(found) == PAGES_ASKED_MAX:
+                    break
+                if message.ends and (children := children_in(encoded)):
+                    wanted += dict.fromkeys([children[0], children[-1]])
+        except (StorageError, msgspec.DecodeError):
+            self._ports.transport.send(member, PagesReply(message.id, Status.FENCED, []))
+            return
+        self._ports.transport.send(member, PagesReply(message.id, Status.OK, found))
+
+    # --- receiving ---
+
+    def _on_offer(self, member: int, message: PagesOffer, age_ms: float) -> None:
+        def done(fetched: bool) -> None:
+            if fetched:
+                self._store.hold(message.key, message.holder, message.roots)
+            self._ports.transport.send(member, WriteReply(message.id, Status.OK if fetched else Status.OVERLOADED))
+
+        self.fetch(message.key, message.roots, member, done)
+
+    def _defer(self, member: int, message: PeerMessage, age_ms: float, missing: PagesMissing) -> None:
+        clock, disconnections = self._ports.clock, self._disconnections.get(member)
+        came_ms = clock.monotonic_ms()
+
+        def deliver() -> None:
+            try:
+                if self._disconnections.get(member) == disconnections:
+                    self._peers.dispatch.deliver(member, message, age_ms + clock.monotonic_ms() - came_ms)
+            except PeerError as error:
+                log.warning("a message of member %d was dropped: %s", member, error)
+
+        def done(fetched: bool) -> None:
+            if fetched:
+                self._ports.scheduler.call_soon(deliver)
+
+        self.supply(missing, member, done)
+
+    def supply(self, missing: PagesMissing, member: int, done: Callable[[bool], None]) -> None:
+        """Fetch the pages, or prepare the merge, that an operation was `missing`. Then call `done(succeeded)`."""
+        merged = missing.record if isinstance(missing, LongMerge) else None
+        self.fetch(missing.pages.key, missing.ids, member, done, merged)
+
+    def fetch(
+        self,
+        key: bytes,
+        roots: Sequence[bytes],
+        member: int,
+        done: Callable[[bool], None],
+        merged: Record | None = None,
+    ) -> None:
+        """Fetch and store the trees `roots`. A key's fetches run in sequence, as they need nearly the same pages."""
+        waiting = self._waiting.get(key)
+        if waiting is not None:
+            waiting.append((roots, member, done, merged))
+            if len(waiting) > PAGE_FETCHES_WAITING_MAX:
+                oldest = waiting[1]
+                del waiting[1]
+                oldest[2](False)
+        elif len(self._waiting) >= PAGE_FETCHES_MAX or self._read_only_mode.reason:
+            done(False)
+        else:
+            self._waiting[key] = deque([(roots, member, done, merged)])
+            self._ports.scheduler.call_soon(lambda: self._begin(key))
+
+    def _begin(self, key: bytes) -> None:
+        roots, member, done, merged = self._waiting[key][0]
+        staged = self.fetching[key] = {}
+
+        def end(fetched: bool) -> None:
+            self._store.stage(key, self.fetching.pop(key), self._store.staged(key) if fetched else ())
+            self._waiting[key].popleft()
+            has_more = bool(self._waiting[key])
+            if not has_more:
+                del self._waiting[key]
+            try:
+                done(fetched)  # Before the next fetch, whose merge could make this message wait again.
+            finally:
+                if has_more:
+                    self._ports.scheduler.call_soon(lambda: self._begin(key))
+
+        async def work() -> bool:
+            if not await self._fetch_trees(key, roots, self._sources(key, member), staged):
+                return False
+            try:
+                if not self._read_only_mode.reason:
+                    self._store.take_early(key)
+            except StorageError:
+                # Safe to ignore: the next message about the key fetches any pages that are missing.
+                self._ports.count("records_not_repaired")
+            return merged is None or await self._store.prepare_merge(key, merged, lambda: pause(self._ports, 0))
+
+        run(work(), end)
+
+    async def _fetch_trees(
+        self, key: bytes, roots: Sequence[bytes], sources: list[int], staged: dict[bytes, None]
+    ) -> bool:
+        async def complete(ids: Sequence[bytes]) -> bool:
+            for begin in range(0, len(ids), PAGES_ASKED_MAX):
+                if begin:
+                    await pause(self._ports, 0)
+                batch = ids[begin : begin + PAGES_ASKED_MAX]
+                staged.update(dict.fromkeys([page for page in batch if self._store.keeps(key, page)]))
+                while missing := [page for page in batch if page not in staged]:
+                    found = {page: encoded for page in missing if (encoded := self._store.cached(page))}
+                    found = found or await self._download(key, missing, roots, sources, PAGES_TIMEOUT_MS)
+                    children = [child for encoded in found.values() for child in children_in(encoded)]
+                    if not found or not await complete(children) or self._read_only_mode.reason:
+                        return False
+                    self._store.put_all(key, list(found), list(found.values()), children)
+                    staged.update(dict.fromkeys(found))
+                    for child in children:
+                        staged.pop(child, None)
+            return True
+
+        try:
+            return await complete(roots)
+        except (StorageError, msgspec.DecodeError):
+            return False
+
+    def reaches_other_replicas(self, key: bytes) -> bool:
+        """True if `key` has other replicas, and all of them are reachable."""
+        others = [one for one in self._view.placement_of(key).read_replicas if one != self._ports.number]
+        return bool(others) and all(map(self._peers.usable, others))
+
+    def _sources(self, key: bytes, first: int) -> list[int]:
+        placement = self._view.placement_of(key)
+        members = dict.fromkeys([first, *self._peers.in_order(placement.read_replicas), *placement.all_replicas])
+        return [one for one in members if one and one != self._ports.number and self._peers.connected(one)]
+
+    async def _download(
+        self,
+        key: bytes,
+        ids: Sequence[bytes],
+        roots: Sequence[bytes],
+        sources: list[int],
+        timeout_ms: int,
+        ends: bool = False,
+    ) -> dict[bytes, bytes]:
+        """Download some of the pages `ids` from the first source that has any, and try that one first next time."""
+        asked, kept = list(ids[:PAGES_ASKED_MAX]), list(roots[:PAGES_ASKED_MAX])
+        for member in list(sources):
+            reply = await answer(self._peers, member, lambda id_: PagesAsk(id_, key, asked, kept, ends), timeout_ms)
+            found = {id_of(encoded): encoded for encoded in reply.pages} if isinstance(reply, PagesReply) else {}
+            wanted = {page: found[page] for page in asked if page in found}
+            if wanted:
+                sources.remove(member)
+                sources.insert(0, member)
+                return found if ends else wanted
+        return {}
+
+    # --- for readers ---
+
+    def read(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
+        if not isinstance(missing, LongSelection):
+            run(self._read(missing.pages, missing.ids), reply)
+        elif self._read_only_mode.reason:  # Building a filtered tree (`replica.pages.selections`) writes pages.
+            reply(Failure("unavailable", f"this node is read-only: {self._read_only_mode.reason}"))
+        else:
+            self._store.select(missing, reply)
+
+    async def _read(self, pages: PageSet, ids: Sequence[bytes]) -> Failure | None:
+        pages.misses += 1
+        sources, timeout_ms = self._sources(pages.key, 0), self._ports.options.request_timeout_ms
+        # Lists that serve as queues are accessed at their ends, so fetch both ends in one round trip.
+        ends = len(ids) == 1 and pages.misses <= _PATIENT_MISSES
+        wanted = [*ids, *_neighbours(pages, ids)]
+        while wanted and pages.fetched_bytes <= 2 * COLLECTION_READ_BYTES_MAX:
+            batch = wanted[:PAGES_ASKED_MAX]
+            found = await self._download(pages.key, batch, pages.roots, sources, timeout_ms, ends)
+            if not found:
+                break
+            try:
+                for page, encoded in found.items():
+                    pages.fetched[page] = rows = rows_in(encoded)
+                    pages.fetched_bytes += len(encoded)
+                    self._store.remember(page, encoded, rows)
+            except msgspec.DecodeError:
+                return _GONE
+            wanted[:PAGES_ASKED_MAX] = [page for page in batch if page not in found]
+        if all(page in pages.fetched for page in ids):
+            return None
+        return Failure("caller", TOO_MUCH) if pages.fetched_bytes > 2 * COLLECTION_READ_BYTES_MAX else _GONE
+
+
+def _neighbours(pages: PageSet, ids: Sequence[bytes]) -> list[bytes]:
+    """Further missing pages to prefetch. A Lua script restarts at each missing page, so single fetches are slow."""
+    if pages.misses <= _PATIENT_MISSES:
+        return []
+    most = 2 << min(pages.misses - _PATIENT_MISSES, _PREFETCHED_DOUBLINGS_MAX)
+    found: list[bytes] = []
+    asked, waiting = set(ids), deque(pages.roots)
+    while waiting and len(found) < most:
+        page = waiting.popleft()
+        rows = pages.find(page)
+        if rows is None and page not in asked:
+            found.append(page)
+        elif rows is not None and page[0] != LEAF:
+            waiting += [row[1] for row in rows]
+    return found

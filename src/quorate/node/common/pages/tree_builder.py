@@ -1,0 +1,92 @@
+"""Stores the pages of a large collection while this node builds it, and offers them to the key's replicas.
+
+The replicas fetch the pages as they are built, so the final write (`values.pages.adoption`) sends none. A replica that
+falls behind is skipped, and fetches the pages when it gets the record.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.base.errors import StorageError
+from quorate.base.limits import PAGED_KEYS_NOTED_MAX, PAGES_KEPT_MS, PAGES_REPLY_BYTES_MAX
+from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.versions.actor import EPOCH_MASK, make_actor
+from quorate.dynamo.versions.record_types import Actor, Dot, VersionVector
+from quorate.dynamo.versions.version_vectors import end_of_block
+from quorate.net.messages import Status
+from quorate.net.waits import pause, run
+from quorate.node.common.context import NodeContext
+from quorate.replica.pages.messages import PagesOffer
+from quorate.values.pages.adoption import BUILDERS, Adoption
+from quorate.values.pages.layout import roots_of
+from quorate.values.pages.page_set import PageSet
+
+_OFFER_TIMEOUT_MS: Final = PAGES_KEPT_MS // 2
+"""A replica's fetch of offered pages must end well before garbage collection can remove them here."""
+
+
+class TreeBuilder:
+    """Implements `values.pages.adoption.Builder`."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self.fanout = node.ports.options.page_fanout
+        self._last: dict[bytes, Dot] = {}
+        """The dot of the last collection built for each key. Its actor is reused, so that the key's clock does not
+        grow."""
+
+    def begin(self, key: bytes, clock: VersionVector, time: int) -> _NewTree:
+        node = self._node
+        actor, counter = self._last.pop(key, (0, 0))
+        if actor not in clock or end_of_block(clock[actor]) != end_of_block(counter):
+            actor, counter = make_actor(BUILDERS, node.ports.rng.below(EPOCH_MASK)), 0
+        counter = end_of_block(counter) + 1
+        self._last[key] = (actor, counter)
+        if len(self._last) > PAGED_KEYS_NOTED_MAX:
+            del self._last[next(iter(self._last))]
+        return _NewTree(node, key, (actor, counter, node.storage.new_versions.time_after(time)))
+
+    def discard(self, key: bytes, refused: Adoption) -> None:
+        if refused.top is not None and self._last.get(key) == (refused.top.actor, refused.counter):
+            self._last[key] = (refused.top.actor, refused.counter - 1)
+
+    def keep(self, pages: PageSet) -> None:
+        selected = [root for _, top in (pages.selections or {}).values() if top for root in roots_of((top,))]
+        try:
+            for root in [*pages.roots, *selected]:
+                self._node.storage.pages.keeps(pages.key, root)
+        except StorageError:
+            return  # The next read will fail with the same error.
+
+
+class _NewTree:
+    """Implements `values.pages.adoption.NewTree`."""
+
+    def __init__(self, node: NodeContext, key: bytes, event: tuple[Actor, int, int]) -> None:
+        self._node = node
+        self.pages = node.storage.pages.of(key)
+        self.event = event
+        self._unoffered_bytes = 0
+        self._left_out: list[int] = []
+
+    def save(self, roots: list[bytes], is_complete: bool, reply: Callable[[str], None]) -> None:
+        run(self._save(roots, is_complete), reply)
+
+    async def _save(self, roots: list[bytes], is_complete: bool) -> str:
+        node, key, holder = self._node, self.pages.key, self.event[0]
+        if node.read_only_mode.reason:
+            return f"this node is read-only: {node.read_only_mode.reason}"
+        try:
+            self._unoffered_bytes += node.storage.pages.save(self.pages, holder, roots)
+        except StorageError as error:
+            return f"this node's disk failed: {error}"
+        await pause(node.ports, 0)
+        if self._unoffered_bytes >= (1 if is_complete else PAGES_REPLY_BYTES_MAX):
+            self._unoffered_bytes = 0
+            peers, replicas = node.peers, node.view.placement_of(key).other_write_replicas
+            asked = [one for one in replicas if one not in self._left_out and peers.usable(one)]
+            found = await answers(peers, asked, lambda id_: PagesOffer(id_, key, roots, holder), _OFFER_TIMEOUT_MS)
+            self._left_out += [one for one in asked if one not in found or found[one].status != Status.OK]
+        return ""

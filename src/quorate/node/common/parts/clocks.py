@@ -1,0 +1,105 @@
+"""Compares this node's wall clock with those of its peers, and stops serving while it is wrong.
+
+A wrong clock expires values early or late, so a lock can get a second holder. Peers send their time when they connect,
+and with each round of gossip. Each peer's time is stored relative to this node's monotonic clock, so a jump of this
+node's wall clock shows at the next check.
+
+A clock is wrong if a majority of the hosts agree with each other and not with it. Where no majority agrees, as between
+two hosts, the nodes only report the difference. If all clocks jump together, as when a laptop wakes, each node stops
+until the next round of gossip.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from quorate.base.node_ports import Ports
+from quorate.dynamo.ring.buckets import majority
+from quorate.metadata.view import NodeView
+
+_ADVICE: Final = "Correct the clock, and run chrony or systemd-timesyncd on all hosts"
+
+log = logging.getLogger(__name__)
+
+
+class Clocks:
+    """Collects the peers' wall clocks, and sets `NodeView.wrong_clock`."""
+
+    def __init__(self, ports: Ports, view: NodeView) -> None:
+        self._ports = ports
+        self._view = view
+        self._epochs_ms: dict[int, float] = {}
+        """For each connected peer, its wall clock minus this node's monotonic clock."""
+        self.notice = ""
+        """A warning for `quorate status` if clocks differ, and no majority shows which is right."""
+
+    def start(self) -> None:
+        if interval_ms := self._ports.options.clock_check_interval_ms:
+            self._check()
+            self._ports.scheduler.call_later(interval_ms, self.start)
+
+    def on_time(self, member: int, wall_ms: int) -> None:
+        """Record the wall clock that `member` has sent. Quorate 0.10 sends none, which arrives as 0."""
+        if not wall_ms or not self._ports.options.clock_check_interval_ms:
+            return
+        is_first = member not in self._epochs_ms
+        self._epochs_ms[member] = wall_ms - self._ports.clock.monotonic_ms()
+        # Check immediately, so that a node that starts with a wrong clock stops serving before its peers send it
+        # requests.
+        if is_first:
+            self._check()
+
+    def on_disconnected(self, member: int) -> None:
+        self._epochs_ms.pop(member, None)
+
+    def _check(self) -> None:
+        wrong, self.notice = self._judge()
+        if wrong and not self._view.wrong_clock:
+            log.error("not serving: %s", wrong)
+        elif self._view.wrong_clock and not wrong:
+            log.info("the clock agrees with those of the other hosts again")
+        self._view.set_wrong_clock(wrong)
+
+    def _judge(self) -> tuple[str, str]:
+        """Return (error, warning), each of which may be empty.
+
+        The error says that this node's clock is wrong. The warning says that clocks differ, but no majority shows which
+        is right.
+        """
+        offsets_ms, hosts = self._offsets_ms()
+        skew_ms, needed = self._ports.options.clock_skew_max_ms, majority(hosts)
+        far_ms = sorted([offset_ms for offset_ms in offsets_ms if abs(offset_ms) > skew_ms])
+        if shared_ms := _shared_offset_ms(far_ms, skew_ms, needed):
+            return f"its clock is {_difference(shared_ms)} those of most hosts. {_ADVICE}", ""
+        agreeing = 1 + len(offsets_ms) - len(far_ms)
+        if agreeing >= needed or (offsets_ms and not far_ms):
+            return "", ""
+        if self._view.wrong_clock and len(offsets_ms) < hosts - 1:
+            # Keep the earlier verdict while some hosts are missing. Losing a peer does not make this clock right.
+            return self._view.wrong_clock, ""
+        return "", f"its clock is {_difference(far_ms[0])} that of another host. {_ADVICE}" if far_ms else ""
+
+    def _offsets_ms(self) -> tuple[list[float], int]:
+        """Return how far this clock is ahead of each other host that has sent its time, and the number of hosts.
+
+        Members on one host share a clock, so they count once. But if all members have the same `host` label, each
+        counts as a host of its own.
+        """
+        members, clock = self._view.ring.members, self._ports.clock
+        has_hosts = len({member.host for member in members}) > 1
+        host_of = {member.number: member.host if has_hosts else member.name for member in members}
+        own_ms = clock.wall_ms() - clock.monotonic_ms()
+        offsets_ms = {host_of[peer]: own_ms - epoch_ms for peer, epoch_ms in self._epochs_ms.items() if peer in host_of}
+        offsets_ms.pop(host_of.get(self._ports.number, ""), None)
+        return list(offsets_ms.values()), len(set(host_of.values()))
+
+
+def _shared_offset_ms(offsets_ms: list[float], skew_ms: int, needed: int) -> float:
+    """Return an offset on which `needed` of the sorted `offsets_ms` agree to within `skew_ms`, or else 0."""
+    groups = zip(offsets_ms, offsets_ms[needed - 1 :], strict=False)
+    return max((lowest for lowest, highest in groups if highest <= lowest + skew_ms), default=0.0)
+
+
+def _difference(offset_ms: float) -> str:
+    return f"{abs(offset_ms) / 1000:,.0f} s {'ahead of' if offset_ms > 0 else 'behind'}"

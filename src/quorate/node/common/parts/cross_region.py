@@ -1,0 +1,326 @@
+"""Sends writes to other regions, and receives theirs.
+
+After its own region has a write, the coordinator sends the record to the first usable replica in each other region.
+That replica passes it on within its region, and acknowledges when enough replicas have it. So the record crosses each
+long link once, and no node is a fixed gateway.
+
+If that replica refuses or disconnects, the next one is asked. An unacknowledged write becomes a hint
+(`dynamo.handoff`). If the coordinator dies before it stores the hint, anti-entropy repairs the other region.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import ClassVar, Final
+
+from quorate.base.errors import Overloaded, PeerError, StorageError
+from quorate.base.limits import BYTES_PER_MS_MIN, CROSS_REGION_BYTES_MAX
+from quorate.base.node_ports import Ports
+from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.gossip.answers import Answers, answers_until
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.quorum.messages import Conflict, Write, WriteReply
+from quorate.dynamo.ring.buckets import majority
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.write_flags import FLAG_MAJORITY
+from quorate.metadata.current_ring import CurrentRing
+from quorate.metadata.view import NodeView
+from quorate.net.messages import Status
+from quorate.node.common.parts.messages import FarWrite
+from quorate.replica.pages.messages import PagesPush
+from quorate.replica.storage import NodeStorage
+from quorate.values.pages.layout import may_be_paged
+
+FAR_TIMEOUT_MS: Final = 10_000
+"""How long a sender waits for another region."""
+NEAR_TIMEOUT_MS: Final = 2_000
+"""How long a receiver waits for the replicas in its own region."""
+FAR_HINTS_DIVISOR: Final = 2
+"""Hints for other regions may use only half of the space for hints."""
+DELAY_WEIGHT: Final = 0.05
+
+Done = Callable[[bool], None]
+"""Called with True if the region has stored the record."""
+
+
+class _Copy:
+    """One record on its way to one region."""
+
+    __slots__ = ("_far", "_others", "body", "done", "flags", "id", "key", "replica", "sent_ms", "write_replicas")
+    reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply,)
+
+    def __init__(
+        self,
+        far: CrossRegionReplication,
+        replica: int,
+        write_replicas: tuple[int, ...],
+        key: bytes,
+        body: bytes,
+        flags: int,
+        done: Done | None,
+    ) -> None:
+        """`replica` is the first of the region's `write_replicas` to ask."""
+        self._far = far
+        self.replica, self.write_replicas = replica, write_replicas
+        self._others = [other for other in write_replicas if other != replica]
+        self.key, self.body, self.flags = key, body, flags
+        self.done = done
+        self.sent_ms = far.ports.clock.monotonic_ms()
+        self.id = far.peers.requests.open(self, FAR_TIMEOUT_MS)
+
+    def ask(self) -> None:
+        far = self._far
+        left_ms = int(self.sent_ms + FAR_TIMEOUT_MS - far.ports.clock.monotonic_ms())
+        message = FarWrite(self.id, max(1, left_ms), far.view.version, self.key, self.body, self.flags)
+        if not far.ports.transport.send(self.replica, message):
+            self._ask_next()
+
+    def _ask_next(self) -> None:
+        while self._others:
+            other = self._others.pop(0)
+            if self._far.peers.usable(other):
+                self.replica = other
+                self.ask()
+                return
+        self._far.end(self, False)
+
+    def on_reply(self, member: int, message: WriteReply) -> None:
+        if member == self.replica and message.status == Status.OK:
+            self._far.end(self, True)
+        elif member == self.replica:
+            self._ask_next()
+
+    def on_disconnected(self, member: int) -> None:
+        if member == self.replica:
+            self._ask_next()
+
+    def on_time(self) -> None:
+        self._far.end(self, False)
+
+    def owed(self) -> Iterable[tuple[int, float]]:
+        return ()
+
+    def on_silent(self, member: int) -> None:
+        pass
+
+
+class CrossRegionReplication:
+    def __init__(
+        self,
+        ports: Ports,
+        read_only_mode: ReadOnlyMode,
+        view: NodeView,
+        peers: Peers,
+        rings: CurrentRing,
+        storage: NodeStorage,
+    ) -> None:
+        self.ports = ports
+        self.peers = peers
+        self.read_only_mode = read_only_mode
+        self.view = view
+        self._rings = rings
+        self._storage = storage
+        self.in_flight_bytes = 0
+        self.delays_ms: dict[int, float] = {}
+        """Member of another region → a moving average of how long it takes to acknowledge a write for its region."""
+
+    # --- to other regions ---
+
+    def send(
+        self,
+        key: bytes,
+        body: bytes,
+        flags: int,
+        placement: Placement,
+        done: Done | None = None,
+        push: PagesPush | None = None,
+    ) -> None:
+        """Send a stored record to each other region, and call `done` once per region.
+
+        `push` has the new pages of a large collection, which are sent before the record.
+        """
+        for write_replicas in placement.far:
+            target = self.peers.first_usable(write_replicas)
+            if not target or self.in_flight_bytes + len(body) > CROSS_REGION_BYTES_MAX:
+                self._keep_far(target or write_replicas[0], key, body, flags)
+                if done is not None:
+                    done(False)
+                continue
+            copy = _Copy(self, target, write_replicas, key, body, flags, done)
+            self.in_flight_bytes += len(body)
+            if push is not None:
+                self.ports.transport.send(target, push)
+            copy.ask()
+
+    async def store_on_majority(self, key: bytes, body: bytes, write_replicas: Sequence[int], timeout_ms: int) -> bool:
+        """Send the record to one region, and return True once a majority there has it. A failure leaves no hint.
+
+        The first usable replica is asked first. It receives all writes from this region, so it probably has the pages
+        of a large collection already.
+        """
+        view, peers = self.view, self.peers
+        write = partial(
+            FarWrite, remaining_ms=timeout_ms, ring_version=view.version, key=key, body=body, flags=FLAG_MAJORITY
+        )
+        hedge_ms = 2 * peers.patience_ms(write_replicas) + self.ports.options.retry_ms + len(body) // BYTES_PER_MS_MIN
+        # Wait longer before asking a second replica: the first may be fetching a large collection's pages, and the
+        # second would fetch them again.
+        if may_be_paged(body):
+            hedge_ms = max(hedge_ms, timeout_ms / 2)
+        members = sorted(write_replicas, key=lambda one: not peers.usable(one))
+        return _is_stored(await answers_until(self.ports, peers, members, write, timeout_ms, _is_stored, hedge_ms))
+
+    def end(self, copy: _Copy, stored: bool) -> None:
+        """Finish `copy`, and keep a hint unless the region has acknowledged it."""
+        self.peers.requests.close(copy.id)
+        self.in_flight_bytes -= len(copy.body)
+        if stored:
+            delay_ms = self.ports.clock.monotonic_ms() - copy.sent_ms
+            before_ms = self.delays_ms.get(copy.replica, delay_ms)
+            self.delays_ms[copy.replica] = before_ms + DELAY_WEIGHT * (delay_ms - before_ms)
+        else:
+            replica = copy.replica if self.peers.usable(copy.replica) else copy.write_replicas[0]
+            self._keep_far(replica, copy.key, copy.body, copy.flags)
+        if copy.done is not None:
+            copy.done(stored)
+
+    def _keep_far(self, replica: int, key: bytes, body: bytes, flags: int) -> None:
+        """Keep a hint for another region, unless hints already fill half their space. The rest is reserved for this
+        region."""
+        hints = self._storage.hints
+        if hints.size_bytes + len(body) > hints.bytes_max // FAR_HINTS_DIVISOR:
+            self.ports.count("hints_lost")
+        else:
+            self.keep_hint(replica, key, body, flags)
+
+    def keep_hint(self, replica: int, key: bytes, body: bytes, flags: int) -> None:
+        if self.read_only_mode.reason:
+            self.ports.count("hints_lost")
+            return
+        try:
+            self._storage.hints.keep(replica, key, body, flags, 0)
+        except (Overloaded, StorageError):
+            self.ports.count("hints_lost")
+
+    # --- from other regions ---
+
+    def on_far_write(self, member: int, message: FarWrite, age_ms: float) -> None:
+        """Store a record from another region, and pass it on to the other replicas in this one."""
+        if message.remaining_ms <= age_ms:
+            self.ports.count("expired_requests_dropped")
+            return
+        view = self.view
+        if message.ring_version != view.version:
+            if self._rings.admits(member, message, age_ms) is False:
+                self.ports.transport.send(member, WriteReply(message.id, Status.STALE_RING))
+            return
+        bucket = view.bucket_of(message.key)
+        placement = bucket.placement_of(message.key)
+        if self.read_only_mode.reason or not view.serves or not placement.stores:
+            self.ports.transport.send(member, WriteReply(message.id, Status.FENCED))
+            return
+        if self._storage.pages.defers(member, message, age_ms, message.key, message.body):
+            return
+        passed_on = _PassedOn(self, member, message, bucket, placement)
+        try:
+            self._storage.merge(message.key, message.body, bucket, _PassedOn.on_committed, passed_on)
+        except StorageError:
+            passed_on.on_committed(False)
+            return
+        except PeerError:  # The body is not a valid record.
+            self.peers.requests.close(passed_on.id)
+            raise
+        passed_on.start()
+
+
+def _is_stored(found: Answers) -> bool:
+    return any(one.status == Status.OK for one in found.values())
+
+
+class _PassedOn:
+    """A record of another region, on its way to the replicas of this one."""
+
+    __slots__ = ("_awaited", "_committed", "_far", "_holders", "_needed", "_origin", "flags", "id", "message")
+
+    reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply, Conflict)
+
+    def __init__(
+        self, far: CrossRegionReplication, origin: int, message: FarWrite, bucket: BucketView, placement: Placement
+    ) -> None:
+        self._far = far
+        self._origin = origin
+        """The member that waits for the acknowledgement, or 0 once it has been sent."""
+        self.message = message
+        self.flags = bucket.flags
+        self._awaited = list(placement.neighbours)
+        self._holders: list[int] = []
+        here = (far.ports.number, *placement.neighbours)
+        sides = [[number for number in side if number in here] for side in placement.sides or (here,)]
+        needed = bucket.needed(bucket.w, placement)
+        if message.flags & FLAG_MAJORITY:
+            needed = tuple([majority(len(side)) for side in sides])
+        self._needed = [(side, min(w, len(side))) for side, w in zip(sides, needed, strict=True)]
+        """(replicas, acknowledgements needed from them). A moving partition has two pairs: its old and its new
+        replicas."""
+        self._committed: bool | None = None
+        self.id = far.peers.requests.open(self, NEAR_TIMEOUT_MS)
+
+    def start(self) -> None:
+        """Send the record to the usable replicas, and keep hints for the others."""
+        far, message = self._far, self.message
+        write = Write(self.id, NEAR_TIMEOUT_MS, far.view.version, message.key, message.body, self.flags)
+        for replica in self._awaited.copy():
+            if not far.peers.usable(replica) or not far.ports.transport.send(replica, write):
+                self._answered(replica, False)
+        self._look()
+
+    def on_committed(self, durable: bool) -> None:
+        """Handle the end of the local write. If `durable`, this node counts as a replica that has the record."""
+        self._committed = durable
+        if durable:
+            self._holders.append(self._far.ports.number)
+        self._look()
+
+    def on_reply(self, member: int, message: WriteReply | Conflict) -> None:
+        if member in self._awaited:
+            self._answered(member, message.status == Status.OK)
+            self._look()
+
+    def on_disconnected(self, member: int) -> None:
+        if member in self._awaited:
+            self._answered(member, False)
+            self._look()
+
+    def on_time(self) -> None:
+        for replica in self._awaited.copy():
+            self._answered(replica, False)
+        self._look()
+
+    def owed(self) -> Iterable[tuple[int, float]]:
+        return ()
+
+    def on_silent(self, member: int) -> None:
+        pass
+
+    def _answered(self, replica: int, stored: bool) -> None:
+        self._awaited.remove(replica)
+        if stored:
+            self._holders.append(replica)
+        else:
+            self._far.keep_hint(replica, self.message.key, self.message.body, self.flags)
+
+    def _is_on_enough(self) -> bool:
+        return all(sum([number in side for number in self._holders]) >= needed for side, needed in self._needed)
+
+    def _look(self) -> None:
+        """Acknowledge once enough replicas have the record (hints do not count), or refuse if that cannot happen."""
+        if self._committed is None:
+            return
+        enough = self._committed and not self._far.read_only_mode.reason and self._is_on_enough()
+        if self._origin and (enough or not self._awaited or not self._committed):
+            status = Status.OK if enough else Status.FENCED
+            self._far.ports.transport.send(self._origin, WriteReply(self.message.id, status))
+            self._origin = 0
+        if not self._awaited:
+            self._far.peers.requests.close(self.id)

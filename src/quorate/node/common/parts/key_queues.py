@@ -1,0 +1,165 @@
+"""Serialises a key's writes at its coordinator, for counters, collections and `conflicts=none` buckets.
+
+At most one operation runs for a key. Requests that arrive during it wait, and the next one serves them together.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, ClassVar, Final
+
+from quorate.base.failure import Failure
+from quorate.base.limits import CHANGES_WAITING_MAX
+from quorate.dynamo.parts import Parts
+from quorate.dynamo.requests import GetRequest
+from quorate.values.elements.changes import ASSIGN, CLEAR, EXCHANGE, PATCH, adopts, is_long
+from quorate.values.leased_writes import takes_data
+from quorate.values.requests import PutRequest
+
+_PATCHES_MAX: Final = 32
+"""The most APPENDs and SETRANGEs in one operation. Each copies the whole string, and blocks the event loop."""
+_BUSY: Final = "too many writes of this key are waiting for each other"
+_TOO_LATE: Final = "the request has waited too long behind others of its key, whose replicas are busy or do not answer"
+_SLOW: Final = "the write was begun, and was not acknowledged in time, so it may or may not last"
+
+
+class WaitingRequest:
+    """A request in a key's queue, and its outcome. A request that has to wait gets its own timer."""
+
+    reply_kinds: ClassVar[tuple[type, ...]] = ()
+
+    def __init__(self, parts: Parts, request: Any, w: int, timeout_ms: int, reply: Callable[[Any], None]) -> None:
+        self._parts = parts
+        self.request = request
+        self.w = w
+        self.ends_ms = parts.ports.clock.monotonic_ms() + timeout_ms
+        self.reply = reply
+        self.outcome: Any = ()
+        self.begun = False
+        self.waits = 0
+        """How often a program has had to wait for its keys (`node.consistent.groups.programs`)."""
+        self.has_first_region_lease = False
+        """True if this node holds the key's cross-region lease for this request
+        (`node.available.leases.first_region`)."""
+        self.answered = False
+        self._id = 0
+
+    def wait(self, timeout_ms: int) -> None:
+        self._id = self._parts.peers.requests.open(self, timeout_ms)
+
+    def hold(self) -> None:
+        """Mark the request as not begun, and start its timer, so that it can wait outside the queue."""
+        self.begun = False
+        if not self._id:
+            self.wait(max(1, int(self.ends_ms - self._parts.ports.clock.monotonic_ms())))
+
+    def answer(self, result: Any) -> None:
+        """Send the reply, unless the request has already timed out."""
+        if not self.answered:
+            self.answered = True
+            self._parts.peers.requests.close(self._id)
+            self.reply(result)
+
+    def on_time(self) -> None:
+        load = self._parts.load
+        if isinstance(self.request, GetRequest):
+            self.answer(load.get_failed(Failure("unavailable", _TOO_LATE)))
+        else:
+            failure = Failure("unknown", _SLOW) if self.begun else Failure("unavailable", _TOO_LATE)
+            self.answer(load.put_failed(failure))
+
+    def on_disconnected(self, member: int) -> None:
+        pass
+
+    def owed(self) -> Iterable[tuple[int, float]]:
+        return ()
+
+    def on_silent(self, member: int) -> None:
+        pass
+
+
+class KeyQueues:
+    def __init__(
+        self,
+        parts: Parts,
+        begin: Callable[[bytes, list[WaitingRequest], Callable[[bytes], None]], None],
+    ) -> None:
+        """`begin(key, requests, done)` serves the requests, and calls `done(key)` once all are answered."""
+        self._parts = parts
+        self._begin = begin
+        self.waiting: dict[bytes, list[WaitingRequest]] = {}
+        """For each storage key with a running operation, the requests that wait for it to end."""
+
+    def do(
+        self,
+        key: bytes,
+        request: Any,
+        w: int,
+        timeout_ms: int,
+        reply: Callable[[Any], None],
+        has_first_region_lease: bool = False,
+    ) -> None:
+        """Serve the request now, or queue it if an operation is running for its key."""
+        one = WaitingRequest(self._parts, request, w, timeout_ms, reply)
+        one.has_first_region_lease = has_first_region_lease
+        waiting = self.waiting.get(key)
+        if waiting is None:
+            self.waiting[key] = []
+            self._begin(key, [one], self._next)
+        elif len(waiting) < CHANGES_WAITING_MAX:
+            waiting.append(one)
+            one.wait(timeout_ms)
+        else:
+            reply(self._parts.load.put_failed(Failure("overloaded", _BUSY, [], 100)))
+
+    def resume(self, key: bytes, requests: list[WaitingRequest]) -> None:
+        """Put requests back at the front of the queue, after they have waited outside it (`WaitingRequest.hold`)."""
+        is_idle = key not in self.waiting
+        self.waiting.setdefault(key, [])[:0] = requests
+        if is_idle:
+            self._next(key)
+
+    def _next(self, key: bytes) -> None:
+        """Start the next operation for `key`, because the previous one has ended."""
+        self._end_overdue(self.waiting[key])
+        waiting = [one for one in self.waiting[key] if not one.answered]
+        if not waiting:
+            del self.waiting[key]
+            return
+        count = _together(waiting)
+        waiting, self.waiting[key] = waiting[:count], waiting[count:]
+        for one in waiting:
+            one.begun = True
+        self._begin(key, waiting, self._next)
+
+    def _end_overdue(self, waiting: list[WaitingRequest]) -> None:
+        """Fail the requests whose deadlines have passed. After a process pause, their timers may not have fired yet."""
+        if waiting:
+            now_ms = self._parts.ports.clock.monotonic_ms()
+            for one in [one for one in waiting if one.ends_ms < now_ms and not one.answered]:
+                one.on_time()
+
+
+def _together(waiting: list[WaitingRequest]) -> int:
+    """How many requests from the front of the queue one operation can serve.
+
+    A very large write runs alone, and so does a check of whether a failed pop took effect. No ordinary write may
+    precede a GETDEL, which must return a value that is already stored (`values.crdt.takes`). A write that replaces a
+    whole collection comes last, because a multi-part import recognises its collection by the operation's timestamp.
+    """
+    patches = count = 0
+    has_others = False
+    for place, one in enumerate(waiting):
+        request = one.request
+        if isinstance(request, PutRequest) and (changes := request.changes):
+            patches += int(changes[0].action == PATCH)
+            count += len(changes)
+            if adopts(changes) or is_long(changes) or patches > _PATCHES_MAX or count > CHANGES_WAITING_MAX:
+                return max(1, place)
+            if request.origin_node is None:
+                has_others = True
+            elif not takes_data(changes) or (has_others and changes[0].action == EXCHANGE):
+                return max(1, place)
+            if len(changes) > 1 and changes[0].action == CLEAR and changes[1].action == ASSIGN:
+                return place + 1
+    return len(waiting)

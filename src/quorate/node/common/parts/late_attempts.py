@@ -1,0 +1,274 @@
+"""Finds out whether a late *attempt* at a write, such as a retry, had already been replaced when it arrived.
+
+Any member may have stored the write that replaced it, as a replica or a fallback. It then has a *deduplication entry*
+that says so (`replica.retries.deduplication`). A request asks the reachable members for their entries before it uses
+the attempt. A background task keeps asking until all members have answered. Entries stay for `EXPIRED_KEPT_MS`, and
+then until all members have twice reported that they hold no undelivered attempt.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from quorate.base.errors import StorageError
+from quorate.base.limits import (
+    DEDUPLICATION_ANSWERS_MAX,
+    DEDUPLICATION_ASKED_MAX,
+    DEDUPLICATION_STEP_ROWS,
+    DEDUPLICATION_WAIT_MS,
+)
+from quorate.base.node_ports import Ports
+from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.load import Load
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record import Dot, Record, VersionVector, encode_record
+from quorate.metadata.view import NodeView
+from quorate.net.messages import Status
+from quorate.net.waits import admission, pause, run, survive
+from quorate.node.common.parts.messages import BacklogAsk
+from quorate.node.common.parts.peers import NodePeers
+from quorate.replica.retries.deduplication import attempts_in_doubt, covered
+from quorate.replica.retries.deduplication_store import ENTRY_ROWS
+from quorate.replica.retries.messages import DeduplicationAsk, DeduplicationReply
+from quorate.replica.storage import NodeStorage
+from quorate.storage.commit_queue import no_waiter
+from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
+
+log = logging.getLogger(__name__)
+
+_PASS_INTERVAL_MS: Final = 500
+_BACKGROUND_MS: Final = 5_000
+_IDLE_PASSES: Final = 60
+"""How many passes the background task skips while the same members stay unreachable."""
+_COLLECT_INTERVAL_MS: Final = EXPIRED_KEPT_MS // 2
+
+
+class Question(NamedTuple):
+    """Asks whether any of the writes with the ids `operations` was replaced by a write that `clock` covers."""
+
+    key: bytes
+    clock: VersionVector
+    operations: list[int]
+    dots: tuple[Dot, ...] = ()
+    """The dots of the record's siblings. Answers are cached until the dots change. If empty, answers are not cached."""
+
+
+def question_about(key: bytes, record: Record) -> Question:
+    operations = [one.operation for one in attempts_in_doubt(record)[:DEDUPLICATION_ASKED_MAX]]
+    return Question(key, record.clock, operations, tuple([one.dot for one in record.siblings]))
+
+
+class LateAttempts:
+    """Asks and answers questions about deduplication entries, and removes old entries."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        read_only_mode: ReadOnlyMode,
+        view: NodeView,
+        peers: NodePeers,
+        load: Load,
+        storage: NodeStorage,
+    ) -> None:
+        self._ports = ports
+        self._read_only_mode = read_only_mode
+        self._view = view
+        self._peers = peers
+        self._load = load
+        self._storage = storage
+        self._answered: dict[bytes, tuple[Question, set[int]]] = {}
+        """For each storage key, the last question about it and the members that have answered."""
+        self._has_new_keys = self._is_settling = self._stopped = False
+        self._lacks_answers = False
+        """True if the last pass left keys for which some members have not answered."""
+        storage.deduplication.on_key_in_doubt = self._on_key_in_doubt
+        peers.dispatch.register(
+            {
+                DeduplicationAsk: self._on_ask,
+                BacklogAsk: self._on_backlog_ask,
+                DeduplicationReply: peers.dispatch.on_reply,
+            }
+        )
+
+    def start(self) -> None:
+        """Start the background tasks. Raises `StorageError`."""
+        run(self._collect_for_ever())
+        if self._storage.deduplication.keys_in_doubt(b"", 1):
+            self._on_key_in_doubt()
+
+    def stop(self) -> None:
+        """Stop all access to the store."""
+        self._stopped = True
+
+    def must_ask(self, key: bytes, record: Record) -> bool:
+        """True if a request must call `ask` before it uses `record`, because a sibling may be a replaced attempt.
+
+        Siblings that `values.plain.second_round` wrote are common on busy keys. They need `ask` only after contact with
+        a member was lost, because nothing else can make them late.
+        """
+        attempts = attempts_in_doubt(record)
+        if not attempts or not (any(one.operation in one.ended for one in attempts) or self._was_apart()):
+            return False
+        return any(map(self._peers.usable, self._unasked(question_about(key, record))))
+
+    async def ask(self, question: Question, left_ms: float) -> bool:
+        """Ask the members, and store the entries that they return. Waits at most half of `left_ms`. True if all
+        answered."""
+        key, peers = question.key, self._peers
+        members = [one for one in self._unasked(question) if peers.usable(one)]
+        work_ms = min(DEDUPLICATION_WAIT_MS, max(1, left_ms / 2) - peers.patience_ms(members))
+        replies = await answers(
+            peers, members, lambda number: DeduplicationAsk(number, key, question.operations), work_ms
+        )
+        if self._stopped:
+            return False
+        answered = self._members_that_answered(question)
+        for member, reply in replies.items():
+            if entries := covered(reply.entries, question.clock):
+                self._storage.deduplication.add(key, entries)
+            if reply.status == Status.OK:
+                answered.add(member)
+        if len(self._answered) >= DEDUPLICATION_ANSWERS_MAX:
+            self._answered.clear()
+        if question.dots:
+            self._answered[key] = (question, answered)
+        return answered.issuperset(self._view.other_numbers)
+
+    async def settled(self, key: bytes, record: Record) -> tuple[Record, bool]:
+        """Ask the members about `record`. Returns it with its replaced attempts hidden, and True if no further answer
+        can change that. Raises `StorageError`."""
+        question = question_about(key, record)
+        if not question.operations:
+            return record, True
+        is_complete = await self.ask(question, _BACKGROUND_MS)
+        if self._stopped:
+            return record, False
+        record = self._storage.deduplication.applied(key, record, self._view.bucket_of(key).last_write_wins)
+        left = question_about(key, record).operations
+        return record, not left or (is_complete and set(left) <= set(question.operations))
+
+    def _members_that_answered(self, question: Question) -> set[int]:
+        last = self._answered.get(question.key)
+        # After a disk failure, the entries that members sent may not be stored, so ask them again.
+        if last is None or self._read_only_mode.broken:
+            return set()
+        return last[1] if (last[0].dots, last[0].operations) == (question.dots, question.operations) else set()
+
+    def _unasked(self, question: Question) -> Sequence[int]:
+        answered = self._members_that_answered(question)
+        return [member for member in self._view.other_numbers if member not in answered]
+
+    def _missing(self) -> list[int]:
+        return [member for member in self._view.other_numbers if not self._peers.usable(member)]
+
+    def _was_apart(self) -> bool:
+        return bool(self._missing()) or self._peers.apart_since_ms((), EXPIRED_KEPT_MS) > 0
+
+    def _on_ask(self, member: int, message: DeduplicationAsk, age_ms: float) -> None:
+        try:
+            found = [one for asked in message.operations for one in self._storage.deduplication.of(message.key, asked)]
+        except StorageError:
+            self._peers.send(member, DeduplicationReply(message.id, Status.FENCED))
+        else:
+            self._peers.send(member, DeduplicationReply(message.id, Status.OK, found))
+
+    # The background task for stored records whose attempts may have been replaced.
+
+    def _on_key_in_doubt(self) -> None:
+        self._has_new_keys = True
+        if not self._is_settling:
+            self._is_settling = True
+            run(self._settle_all())
+
+    async def _settle_all(self) -> None:
+        missing, idle = self._missing(), 0
+        while (self._has_new_keys or self._lacks_answers) and self._may_write():
+            # Wait first: on a busy key, the next write usually removes the attempt, and then no member needs to be
+            # asked.
+            await pause(self._ports, _PASS_INTERVAL_MS)
+            idle += 1
+            if self._has_new_keys or not missing or missing != self._missing() or idle > _IDLE_PASSES:
+                self._has_new_keys, missing, idle = False, self._missing(), 0
+                await survive(self._ports, self._settle_pass())
+        self._is_settling = False
+
+    async def _settle_pass(self) -> None:
+        start, lacks_answers = b"", False
+        try:
+            while self._may_write() and (
+                keys := self._storage.deduplication.keys_in_doubt(start, DEDUPLICATION_STEP_ROWS)
+            ):
+                start = keys[-1] + b"\0"
+                for key in keys:
+                    lacks_answers |= not (self._may_write() and await self._settle(key))
+                    await admission(self._ports, self._load.background, 1)
+                    await pause(self._ports, 0)
+        except StorageError as error:
+            log.error("cannot look for retries that were replaced: %s", error)
+        self._lacks_answers = lacks_answers
+
+    async def _settle(self, key: bytes) -> bool:
+        """Ask the members about the stored record of `key`, and hide its replaced attempts. Returns False if some
+        members have not answered. Raises `StorageError`."""
+        storage, view, version = self._storage, self._view, self._view.version
+        record = storage.records.previous(key)[0]
+        if record is None or view.bucket_of(key).serialised:
+            storage.deduplication.clear_in_doubt(key)
+            return True
+        _, is_complete = await self.settled(key, record)
+        if not self._may_write() or view.version != version:
+            return False
+        bucket, latest = view.bucket_of(key), storage.records.previous(key)[0]
+        if latest is None or latest.siblings != record.siblings:
+            self._has_new_keys = True
+        elif (shown := storage.deduplication.applied(key, latest, bucket.last_write_wins)) is not latest:
+            storage.merge(key, encode_record(shown), bucket, no_waiter, None)
+            self._has_new_keys = True
+        elif is_complete:
+            storage.deduplication.clear_in_doubt(key)
+        return is_complete
+
+    def _may_write(self) -> bool:
+        return not self._stopped and not self._read_only_mode.broken
+
+    # The background task that removes old entries.
+
+    async def _collect_for_ever(self) -> None:
+        was_clear = False
+        while self._may_write():
+            await pause(self._ports, _COLLECT_INTERVAL_MS)
+            try:
+                is_clear = (
+                    self._may_write() and not self._storage.deduplication.is_empty() and await self._all_are_clear()
+                )
+                if is_clear and was_clear:
+                    await self._collect()
+                was_clear = is_clear
+            except StorageError as error:
+                log.error("cannot remove the ids of old writes: %s", error)
+
+    async def _all_are_clear(self) -> bool:
+        members = self._view.other_numbers
+        if self._has_backlog():
+            return False
+        replies = await answers(self._peers, members, BacklogAsk, _BACKGROUND_MS)
+        return len(replies) == len(members) and all(reply.status == Status.OK for reply in replies.values())
+
+    def _has_backlog(self) -> bool:
+        """True if this node may hold an attempt that has not yet been merged with the writes that replaced it."""
+        old_ms = self._ports.clock.monotonic_ms() - _COLLECT_INTERVAL_MS
+        has_old_hints = any(count.since_ms < old_ms for count in self._storage.hints.by_replica.values())
+        return has_old_hints or self._lacks_answers or bool(self._read_only_mode.reason) or self._was_apart()
+
+    def _on_backlog_ask(self, member: int, message: BacklogAsk, age_ms: float) -> None:
+        self._peers.send(member, DeduplicationReply(message.id, Status.NOT_READY if self._has_backlog() else Status.OK))
+
+    async def _collect(self) -> None:
+        start, before = ENTRY_ROWS, (self._ports.clock.wall_ms() - EXPIRED_KEPT_MS) << LOGICAL_BITS
+        while start and self._may_write():
+            start = self._storage.deduplication.remove_older(before, start, DEDUPLICATION_STEP_ROWS)
+            await admission(self._ports, self._load.background, 1)
+            await pause(self._ports, 1)

@@ -1,0 +1,110 @@
+"""Extends the paper's `Peers` with the history of lost connections, the comparison of clocks and latency samples.
+
+Collection types (such as sets) and TTLs use the history to decide whether unseen writes may still arrive.
+"""
+
+from __future__ import annotations
+
+from quorate.base.node_ports import Ports
+from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.gossip.peers import Peers
+from quorate.metadata.view import NodeView
+from quorate.node.common.parts.clocks import Clocks
+from quorate.node.common.parts.one_way_latencies import OneWayLatencies
+from quorate.values.versions.lost_contacts import LostContacts
+from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
+
+
+class NodePeers(Peers):
+    """The peers of a full node. A member counts as connected only after both sides have introduced themselves."""
+
+    def __init__(self, ports: Ports, read_only_mode: ReadOnlyMode, view: NodeView) -> None:
+        super().__init__(ports, read_only_mode, view)
+        self.clocks = Clocks(ports, view)
+        self.latencies = OneWayLatencies(ports.clock.monotonic_ms())
+        self._unusable_ms = 0.0
+        self._apart_since_ms = 0
+        self._lost: set[int] = set()
+        """The disconnected members that may hold writes for this node. A member that was never connected holds none."""
+        self._suspected: set[int] = set()
+        """The members that the failure detector suspects, and whose loss has already been recorded in
+        `lost_contact_ms`."""
+        self.lost_contact_ms = 0
+        """When (Unix ms) this node last lost contact with a member: a connection ended, or a write found that the
+        failure detector had begun to suspect a replica."""
+        self.losses = LostContacts(EXPIRED_KEPT_MS)
+        # Record a loss of contact with every member, since any of them may have been cut off before this node started.
+        for member in view.other_numbers:
+            self.losses.on_lost(member, (0, ports.clock.wall_ms()), (), ports.clock.monotonic_ms())
+        self.contact_changed_ms = ports.clock.wall_ms()
+        """When (Unix ms) this node last started, stalled, or gained or lost a peer. It may have missed writes then."""
+        self.steady_since = 0
+        """The HLC time of this node's first write to a collection since `contact_changed_ms`, or 0 if there was
+        none."""
+
+    def apart_since_ms(self, members: tuple[int, ...], after_ms: int) -> int:
+        """Return the Unix time since which other nodes may hold writes that this node has not seen, or 0 if they hold
+        none.
+
+        Such writes are assumed to exist while one of `members` is unreachable, and for `after_ms` after a connection
+        ends or returns.
+        """
+        suspects = self.detector.suspects
+        if self._suspected:
+            for member in sorted(self._suspected.difference(suspects)):
+                self._suspected.remove(member)
+                if self.connected(member):
+                    self.losses.on_returned(member, self._ports.clock.monotonic_ms())
+        if (self.disconnected or suspects) and not all(map(self.usable, members)):
+            self._note_apart()
+            if new := [member for member in members if member in suspects and member not in self._suspected]:
+                self._suspected.update(new)
+                self._note_loss(new)
+        elif self._apart_since_ms and self._ports.clock.monotonic_ms() - self._unusable_ms >= after_ms:
+            self._apart_since_ms = 0
+        return self._apart_since_ms
+
+    def on_restarted(self) -> None:
+        """Assume that every other member may hold writes that this node missed while it was down."""
+        self._lost.update(self._view.other_numbers)
+
+    def on_connected(self, member: int) -> None:
+        super().on_connected(member)
+        if member in self._lost:
+            self._lost.remove(member)
+            self._note_apart()
+        self.losses.on_returned(member, self._ports.clock.monotonic_ms())
+        self._on_contact_changed()
+
+    def on_disconnected(self, member: int, now_ms: float) -> None:
+        self.clocks.on_disconnected(member)
+        if member in self._view.names and self.connected(member):
+            super().on_disconnected(member, now_ms)
+            self._on_contact_changed()
+            self._lost.add(member)
+            self._note_apart()
+            self._note_loss([member])
+
+    def on_round_trip(self, member: int, is_read: bool, waited_ms: float, weight: int, now_ms: float) -> None:
+        self.detector.on_answer(member, waited_ms, weight)
+        self.latencies.observe(member, is_read, waited_ms, self.dispatch.reply_age_ms, now_ms)
+
+    def on_stall(self, now_ms: float) -> None:
+        super().on_stall(now_ms)
+        self._on_contact_changed()
+
+    def _on_contact_changed(self) -> None:
+        self.contact_changed_ms, self.steady_since = self._ports.clock.wall_ms(), 0
+
+    def _note_apart(self) -> None:
+        clock = self._ports.clock
+        self._unusable_ms = clock.monotonic_ms()
+        self._apart_since_ms = self._apart_since_ms or clock.wall_ms()
+
+    def _note_loss(self, members: list[int]) -> None:
+        """Record the loss of contact with `members`. `lost_contact_ms` always increases, even if the clock steps
+        back."""
+        self.lost_contact_ms = max(self._ports.clock.wall_ms(), self.lost_contact_ms + 1, self._apart_since_ms + 1)
+        period, absent = (self.lost_contact_ms, self.lost_contact_ms), self._suspected.union(self.disconnected)
+        for member in members:
+            self.losses.on_lost(member, period, absent, self._ports.clock.monotonic_ms())

@@ -1,0 +1,97 @@
+"""Refuses clients' writes during a restore, and delays them while the disk is behind. Either state is a *hold*.
+
+During a restore, a write to a key that is not restored yet would build on a missing value. That hold is a lease which
+`quorate restore` renews on every member, so it ends if the command dies.
+
+While the disk is behind (`server.runtime.compactor`), writes without a deadline of their own wait instead. That
+slows a fast client down, whereas most clients would not repeat a refused write.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from quorate.base.failure import Failure
+from quorate.base.keyspace import bucket_name
+from quorate.base.limits import MIB
+from quorate.base.ports import Clock
+from quorate.values.requests import PutRequest
+
+HOLDS_MAX: Final = 64
+WAITING_MAX: Final = 1_024
+WAITING_BYTES_MAX: Final = 64 * MIB
+WAIT_MS_MAX: Final = 20_000
+_HELD: Final = Failure("unavailable", "a backup is being restored; try again when it is loaded", [], 1_000)
+_BEHIND: Final = Failure("overloaded", "this node's disk is behind with its writes", [], 100)
+_DISK: Final = b":"
+"""The key in `WriteHolds.until_ms` for the hold caused by a slow disk. No bucket can have this name."""
+
+Reply = Callable[[Any], None]
+Put = Callable[[PutRequest, Reply], None]
+
+
+class WriteHolds:
+    """Tracks the buckets in which this node starts no writes, and queues the writes that wait for the disk."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self.until_ms: dict[bytes, float] = {}
+        """Maps a bucket to the monotonic time at which its hold ends. The empty name stands for all buckets. The dict
+        is usually empty, so most writes need only that one check."""
+        self._waiting: deque[tuple[float, Put, PutRequest, Reply]] = deque()
+        self._waiting_bytes = 0
+
+    def hold(self, bucket: bytes, duration_ms: int) -> bool:
+        """Begin or renew a hold, or end it with a duration of 0. False if there are too many holds."""
+        self.until_ms.pop(bucket, None)
+        self._expire()
+        if duration_ms:
+            if len(self.until_ms) >= HOLDS_MAX:
+                return False
+            self.until_ms[bucket] = self._clock.monotonic_ms() + duration_ms
+        return True
+
+    def slow_down(self, behind: bool) -> None:
+        """Set whether the disk is behind. Call this regularly: it also starts the queued writes once the disk has
+        caught up, and refuses those that have waited too long."""
+        if behind:
+            self.until_ms[_DISK] = float("inf")
+        else:
+            self.until_ms.pop(_DISK, None)
+        while self._waiting and (not behind or self._waiting[0][0] <= self._clock.monotonic_ms()):
+            _, put, request, reply = self._waiting.popleft()
+            self._waiting_bytes -= len(request.value)
+            if behind:
+                reply(_BEHIND)
+            else:
+                put(request, reply)
+
+    def delays(self, put: Put, request: PutRequest, reply: Reply) -> bool:
+        """Queue the write if the disk is behind, and return True if it was queued. Retries, steps of transactions and
+        writes with their own deadline are never queued."""
+        if request.timeout_ms or request.operation or request.step is not None or request.delivery is not None:
+            return False
+        has_room = len(self._waiting) < WAITING_MAX and self._waiting_bytes < WAITING_BYTES_MAX
+        if not has_room or self.refusal(request.bucket) is not _BEHIND:
+            return False
+        self._waiting.append((self._clock.monotonic_ms() + WAIT_MS_MAX, put, request, reply))
+        self._waiting_bytes += len(request.value)
+        return True
+
+    def refusal(self, bucket: bytes) -> Failure | None:
+        self._expire()
+        if bucket_name(bucket) in self.until_ms or b"" in self.until_ms:
+            return _HELD
+        return _BEHIND if _DISK in self.until_ms else None
+
+    def holds_any(self, buckets: Sequence[bytes]) -> bool:
+        """True if a restore is blocking writes to any of `buckets`. The empty name stands for all buckets."""
+        self._expire()
+        held = self.until_ms.keys() - {_DISK}
+        return any(name in held or b"" in held or (held and not name) for name in buckets)
+
+    def _expire(self) -> None:
+        now_ms = self._clock.monotonic_ms()
+        self.until_ms = {bucket: until_ms for bucket, until_ms in self.until_ms.items() if until_ms > now_ms}

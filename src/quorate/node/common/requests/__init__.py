@@ -1,0 +1,1 @@
+"""The steps that the plain, merging and group paths share. Read `path` first."""

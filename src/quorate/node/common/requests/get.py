@@ -1,0 +1,118 @@
+"""The get of a full node. It also understands collections, TTLs and retried writes."""
+
+from __future__ import annotations
+
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import key_hash
+from quorate.dynamo.quorum.get_operation import GetOperation
+from quorate.dynamo.quorum.get_tally import WAIT
+from quorate.dynamo.quorum.messages import ReadReply
+from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
+from quorate.dynamo.requests import GetResult
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.versions.record import Record, encode_record
+from quorate.dynamo.versions.record_types import TOMBSTONE
+from quorate.net.messages import ABSENT_DIGEST
+from quorate.net.waits import run
+from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.late_attempts import question_about
+from quorate.node.common.requests.rules import rules_of
+from quorate.storage.element_types import Expiry
+from quorate.storage.envelope import digest_of
+from quorate.values.plain.results import got
+from quorate.values.plain.unread import context_without_unread
+
+
+def result_of(record: Record | None, key: bytes, now_ms: int, serialised: bool) -> GetResult:
+    """The result of a get of `record`. In a `conflicts=none` bucket (`serialised`), the context omits `Context.shown`,
+    because clients compare contexts for equality there."""
+    return got(record, key_hash(key), now_ms, not serialised)
+
+
+def without_unread(node: NodeContext, key: bytes, record: Record | None, result: GetResult, now_ms: int) -> GetResult:
+    """Remove from the context of `result` the values that have expired here, but may have a longer TTL elsewhere."""
+    if record is None or not _may_hide_expired(record, result):
+        return result
+    bucket = node.view.bucket_of(key)
+    rules = rules_of(node, bucket, bucket.placement_of(key))
+    if bucket.serialised or not (rules.has_other_regions or rules.apart_since_ms):
+        return result
+    return GetResult(context_without_unread(result.context, record, now_ms, rules), result.siblings, result.collection)
+
+
+def _may_hide_expired(record: Record, result: GetResult) -> bool:
+    """A quick test for whether `result` may omit expired values of `record`. It avoids a scan of the elements."""
+    elements = record.elements
+    if len(elements) < 2:
+        return len(result.siblings) < len(record.siblings)
+    expiry = elements[0].value
+    if type(expiry) is not Expiry or expiry.keeps_expired or not elements[1].name:
+        return True
+    return not result.found or any(one.time < expiry.since and one.kind != TOMBSTONE for one in record.siblings)
+
+
+class ExtendedGet(GetOperation):
+    """Waits for the pages of large collections, and hides siblings that are late retries of replaced puts."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        bucket: BucketView,
+        placement: Placement,
+        key: bytes,
+        r: int,
+        timeout_ms: int,
+        outcomes: RequestOutcomes | None = None,
+    ) -> None:
+        super().__init__(node.parts, node.coordinator.restart_get, bucket, placement, key, r, timeout_ms, outcomes)
+        self.node = node
+        self._checked_digest = ABSENT_DIGEST
+        """The digest of the last record that `_checks_retries` has asked the other members about."""
+        self._is_checking = False
+
+    def _is_usable(self, member: int, message: ReadReply) -> bool:
+        if not super()._is_usable(member, message):
+            return False
+        return not self.node.storage.pages.defers(member, message, 0.0, self.key, message.body)
+
+    def _conclude(self, record: Record | None) -> int:
+        if record is not None and len(record.siblings) > 1:
+            record = self._without_late_retries(record)
+            if self._checks_retries(record):
+                self.tally.decided = False
+                return WAIT
+        now_ms = self.node.ports.clock.wall_ms()
+        return self._answer(
+            without_unread(self.node, self.key, record, result_of(record, self.key, now_ms, False), now_ms)
+        )
+
+    def _without_late_retries(self, record: Record) -> Record:
+        """Apply last-write-wins, and hide retries of replaced puts (`replica.retries.deduplication`)."""
+        storage, bucket = self.node.storage, self.bucket
+        if bucket.shows_one:
+            record = storage.values.resolved(record)
+        try:
+            shown = storage.deduplication.applied(self.key, record, bucket.last_write_wins)
+        except StorageError:
+            return record  # `_checks_retries` can still ask the other members.
+        if shown is not record:
+            self.merged = encode_record(shown)
+            self.digest = digest_of(self.key, self.merged)
+        return shown
+
+    def _checks_retries(self, record: Record) -> bool:
+        """Ask other members, if needed, whether a retried put in `record` was overwritten. True while the reply must
+        wait."""
+        late_attempts = self.node.late_attempts
+        is_new = not self._is_checking and self._checked_digest != self.digest
+        if is_new and late_attempts.must_ask(self.key, record):
+            self._checked_digest, self._is_checking = self.digest, True
+            question, left_ms = question_about(self.key, record), self._remaining_ms()
+            scheduler = self.node.ports.scheduler  # Defer it, or it could finish before this get waits.
+            scheduler.call_soon(lambda: run(late_attempts.ask(question, left_ms), self._on_retries_checked))
+        return self._is_checking
+
+    def _on_retries_checked(self, is_complete: bool) -> None:
+        self._is_checking = False
+        if not self.answered:
+            self._act(self.tally.verdict())

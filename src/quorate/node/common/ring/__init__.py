@@ -1,0 +1,1 @@
+"""Runs the ring's Paxos (`metadata.paxos`) between nodes. Any feature changes the metadata through `decisions`."""

@@ -1,0 +1,71 @@
+"""Asks the members which ring they use: to see that a change has spread, or that this node's ring is current.
+
+After a stall, a node may still have its connections and yet have missed a new ring. A request for a key reveals this,
+because the replicas reject an old ring version. An answer that comes from the ring alone, such as "no such table",
+involves no replica, and so needs `confirm_ring`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.base.failure import Failure
+from quorate.dynamo.gossip.answers import answers
+from quorate.metadata.messages import StandingAsk
+from quorate.metadata.paxos.protocol import majority
+from quorate.net.waits import pause
+from quorate.node.common.context import NodeContext
+
+PATIENCE_MS: Final = 3_000
+ASK_TIMEOUT_MS: Final = 500
+BRIEF_TIMEOUT_MS: Final = 200
+ASKED_MAX: Final = 10
+ASK_INTERVAL_MS: Final = 20
+NO_MAJORITY: Final = Failure("unavailable", "this node cannot reach a majority of the members")
+
+
+async def known_everywhere(node: NodeContext, version: int) -> None:
+    """Wait briefly until all reachable members use ring `version`, so that a client finds its change on any of them."""
+    for _ in range(ASKED_MAX):
+        found = await answers(node.peers, node.view.other_numbers, StandingAsk, BRIEF_TIMEOUT_MS)
+        if all(answer.confirmed[1] >= version for answer in found.values()):
+            return
+        await pause(node.ports, ASK_INTERVAL_MS)
+
+
+async def members_behind(
+    node: NodeContext, members: list[int], version: int, ends_ms: float, timeout_ms: float = BRIEF_TIMEOUT_MS
+) -> list[int]:
+    """Wait until `members` use ring `version`, and return those that have not confirmed it by `ends_ms`."""
+    while True:
+        found = await answers(node.peers, members, StandingAsk, timeout_ms)
+        members = [member for member in members if member not in found or found[member].confirmed[1] < version]
+        if not members or node.ports.clock.monotonic_ms() >= ends_ms:
+            return members
+        await pause(node.ports, ASK_INTERVAL_MS)
+
+
+async def confirm_ring(node: NodeContext) -> Failure | None:
+    """Wait until this node's ring is as new as that of a majority of the voters. Fails if too few answer."""
+    ports, view, peers, rings = node.ports, node.view, node.peers, node.rings
+    if not view.serves:
+        return Failure("unavailable", rings.why_not_serving)
+    voters, first = rings.chain.ring.voters, view.version
+    ends_ms = ports.clock.monotonic_ms() + PATIENCE_MS + peers.patience_ms(view.other_numbers)
+    versions = {ports.number: first} if ports.number in voters else {}
+    """The ring version of each voter that has answered with version `first` or later."""
+    while len(versions) < majority(voters) or view.version < max(versions.values()):
+        asked = [voter for voter in voters if voter not in versions and peers.connected(voter)]
+        if ports.clock.monotonic_ms() > ends_ms or len(versions) + len(asked) < majority(voters):
+            return NO_MAJORITY
+        if len(versions) < majority(voters):
+            usable = list(filter(peers.usable, asked))
+            asked = usable if len(versions) + len(usable) >= majority(voters) else asked
+            found = await answers(peers, asked, StandingAsk, ASK_TIMEOUT_MS)
+            versions |= {voter: one.confirmed[1] for voter, one in found.items() if one.confirmed[1] >= first}
+        ahead = [voter for voter, version in versions.items() if version > view.version]
+        for voter in ahead:
+            rings.ask(voter, versions[voter])
+        if ahead or len(versions) < majority(voters):
+            await pause(ports, ASK_INTERVAL_MS)
+    return None

@@ -1,0 +1,377 @@
+"""Runs the ring's Paxos on a node: proposes this node's changes, and votes on those of others.
+
+`decide` takes a *change*: a function from the current metadata to the new one. If another ring is decided first, the
+function is applied again to that ring. So two concurrent changes happen one after the other, unless the second one no
+longer makes sense and fails with its reason.
+
+A node proposes one change at a time. If it has voted for a ring that is never decided, it eventually proposes that ring
+itself, because the proposer may have failed.
+
+The number and the duration of attempts are bounded. A change ends as done, not done, or unknown.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError, QuorateError, Unavailable
+from quorate.base.failure import Failure
+from quorate.base.plain_text import shell_word
+from quorate.metadata.contents import ClusterMetadata, Fate, fate_of, following, of_value
+from quorate.metadata.paxos.proposer import ATTEMPT_TIMEOUT_MS, End, Outcome, Outgoing, Proposer, retry_delay_ms
+from quorate.metadata.paxos.protocol import (
+    NO_BALLOT,
+    Accept,
+    Ballot,
+    Prepare,
+    Refusal,
+    Reply,
+    RingValue,
+)
+from quorate.metadata.plans.succession import check_succession
+from quorate.net.waits import Wait
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.common.ring.confirmation import known_everywhere
+from quorate.node.common.ring.obstacles import no_majority
+
+log = logging.getLogger(__name__)
+
+WAITING_MAX: Final = 64
+"""The most changes that may queue behind the current one."""
+UNFINISHED_AFTER_MS: Final = 3_000.0
+"""If a vote leads to no decision for this long, its proposer is assumed to have failed."""
+CHECK_INTERVAL_MS: Final = 500.0
+ROUND_TRIPS: Final = 2
+"""An attempt's timeout is extended by this many round trips to the farthest member."""
+ABSTENTIONS_MAX: Final = 12
+"""A change fails after this many attempts (about ten seconds) if voters abstain because they lost their Paxos state."""
+
+Change = Callable[[ClusterMetadata], ClusterMetadata]
+"""Returns the metadata that should follow the given one. Raises `CallerError` if the change does not apply to it."""
+Decided = Callable[[Failure | None], None]
+
+
+@dataclass
+class _Request:
+    """One change, and the progress of proposing it."""
+
+    change: Change
+    done: Decided
+    attempts: int = 0
+    sent: bool = False
+    """True once the change was sent to the voters. From then on, another proposer may complete it."""
+    highest: Ballot = NO_BALLOT
+    proposed: RingValue | None = None
+    """The latest ring proposed for this change. It may still be decided."""
+    decided: bool = False
+    """True if `proposed` has been decided, through any proposer."""
+
+
+class RingDecisions(Component):
+    def __init__(self, node: NodeContext) -> None:
+        super().__init__(node)
+        self._chain = node.rings.chain
+        self._waiting: deque[_Request] = deque()
+        self._current: _Request | None = None
+        self._proposer: Proposer | None = None
+        self._attempt = 0
+        self._unfinished: RingValue | None = None
+        self._unfinished_since_ms = 0.0
+
+    def start(self) -> None:
+        self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._look_for_unfinished)
+
+    # --- proposing ---
+
+    @property
+    def deciding(self) -> bool:
+        return self._current is not None
+
+    def decide(self, change: Change, done: Decided) -> None:
+        """Propose `change`. Calls `done(None)` once this node uses the resulting ring, or else `done(failure)`."""
+        if len(self._waiting) >= WAITING_MAX:
+            done(Failure("overloaded", "too many ring changes are queued. Try again later", [], 1_000))
+            return
+        self._waiting.append(_Request(change, done))
+        self._next()
+
+    def decided(self, change: Change) -> Wait[Failure | None]:
+        """Propose `change`, and wait for the result. This is `decide` for coroutines."""
+        return Wait(lambda resume: self.decide(change, resume))
+
+    async def apply(self, change: Change) -> Failure | None:
+        """Decide an operator's `change`, and wait until all reachable members use it."""
+        if not self._view.serves:
+            return Failure("unavailable", self._rings.why_not_serving)
+        failure = self.refusal(change) or await no_majority(self._node) or await self.decided(change)
+        if failure is None:
+            await known_everywhere(self._node, self._view.version)
+        return failure
+
+    def refusal(self, change: Change) -> Failure | None:
+        """Try `change` on this node's metadata, to reject an invalid one even if no majority is reachable."""
+        try:
+            change(self._view.metadata)
+        except CallerError as error:
+            return Failure("caller", str(error))
+        return None
+
+    async def force(self, metadata: ClusterMetadata) -> Failure | None:
+        """Adopt and announce `metadata` without a vote, on an operator's order. Raises `CallerError`."""
+        base = self._chain.ring
+        held = self._chain.force(following(base, metadata, base.forced + 1))
+        log.warning("ring version %d is forced by an operator, without a majority", metadata.ring.version)
+        if not await Wait[bool](lambda end: self._rings.make_durable(held, lambda _: end(True), lambda: end(False))):
+            return self._disk_failure(sent=False)
+        self._announce()
+        return None
+
+    def _next(self) -> None:
+        if self._current is None and self._waiting:
+            self._current = self._waiting.popleft()
+            self._try(self._current)
+
+    def _finish(self, failure: Failure | None) -> None:
+        request, self._current, self._proposer = self._current, None, None
+        assert request is not None
+        self._ports.scheduler.call_soon(self._next)
+        request.done(failure)
+
+    def _try(self, request: _Request) -> None:
+        """Make one more attempt at the current change, based on the newest ring."""
+        base = self._chain.ring
+        before = of_value(base)
+        fate = fate_of(request.proposed, base, before)
+        if request.decided or fate is Fate.DECIDED:
+            request.decided = True
+            self._keep(request, base)
+            return
+        if fate is Fate.UNKNOWN and request.sent:
+            self._finish(Failure("unknown", "the change was proposed, and many others have been decided since"))
+            return
+        if self._read_only_mode.reason and not self._view.serves:
+            self._give_up(
+                request, base, Failure("unavailable", f"this node is read-only: {self._read_only_mode.reason}")
+            )
+            return
+        try:
+            after = request.change(before)
+            check_succession(before, after)
+            request.proposed = following(base, after, base.forced)
+            held = self._chain.begin(request.proposed, request.highest)
+        except CallerError as error:
+            self._give_up(request, base, Failure("caller", str(error)))
+            return
+        except Unavailable as error:
+            self._give_up(request, base, Failure("unavailable", str(error)))
+            return
+        attempt = self._timed(request)
+        self._rings.make_durable(
+            held, lambda proposer: self._begun(attempt, proposer), lambda: self._disk_failed(request)
+        )
+
+    def _timed(self, request: _Request) -> int:
+        """Count a new attempt, start its timeout, and return its number."""
+        request.attempts += 1
+        self._attempt += 1
+        attempt = self._attempt
+        way_ms = self._peers.patience_ms(self._view.other_numbers)
+        self._ports.scheduler.call_later(ATTEMPT_TIMEOUT_MS + ROUND_TRIPS * way_ms, lambda: self._on_timeout(attempt))
+        return attempt
+
+    def _keep(self, request: _Request, ring: RingValue) -> None:
+        """Report that `request` succeeded, as soon as this node has stored a ring that includes the change."""
+        assert request.proposed is not None
+        if self._chain.confirmed.position >= request.proposed.position:
+            self._finish(None)
+            return
+        attempt = self._timed(request)
+
+        def kept(_: object) -> None:
+            if attempt == self._attempt and self._current is request:
+                self._finish(None)
+
+        self._rings.make_durable(self._chain.learn(ring), kept, lambda: self._disk_failed(request))
+
+    def _give_up(self, request: _Request, base: RingValue, failure: Failure) -> None:
+        """End the current change with `failure`, or as unknown if an earlier proposal of it may still be decided."""
+        if request.sent and fate_of(request.proposed, base, of_value(base)) is not Fate.PASSED_OVER:
+            text = f"the change was proposed, and may have been decided before this came in its way: {failure.message}"
+            failure = Failure("unknown", text)
+        self._finish(failure)
+
+    def _disk_failed(self, request: _Request) -> None:
+        """Fail `request` because the Paxos state cannot be saved. This node stops voting until it restarts."""
+        if self._current is request:
+            self._attempt += 1
+            self._finish(self._disk_failure(request.sent))
+
+    def _disk_failure(self, sent: bool) -> Failure:
+        cause = f"this node could not write down the ring: {self._read_only_mode.reason}"
+        if sent:
+            return Failure("unknown", f"{cause}; the others may have decided it: ask another node")
+        return Failure("unavailable", f"{cause}; give the command to another node")
+
+    def _begun(self, attempt: int, proposer: Proposer) -> None:
+        if attempt == self._attempt and self._current is not None:
+            self._proposer = proposer
+            self._send(proposer.start())
+
+    def _send(self, outgoing: list[Outgoing]) -> None:
+        proposer = self._proposer
+        if proposer is not None and proposer.proposing and self._current is not None:
+            self._current.sent = True
+        for member, message in outgoing:
+            if member != self._ports.number:
+                self._ports.transport.send(member, message)
+            else:
+                self.vote(member, message)
+        if proposer is not None and proposer is self._proposer and proposer.outcome is not None:
+            self._ended(proposer.outcome)
+
+    def on_reply(self, member: int, reply: Reply) -> None:
+        proposer = self._proposer
+        if proposer is not None:
+            self._send(proposer.on_reply(member, reply))
+
+    def _on_timeout(self, attempt: int) -> None:
+        if attempt != self._attempt or self._current is None:
+            return
+        proposer = self._proposer
+        if proposer is None:
+            # The attempt is still waiting for the disk. Cancel it: if it started after this timeout, nothing would ever
+            # end it.
+            self._attempt += 1
+            self._retry(self._current)
+        elif proposer.outcome is None:
+            proposer.on_timeout()
+            self._send([])
+
+    def _ended(self, outcome: Outcome) -> None:
+        request = self._current
+        assert request is not None
+        self._proposer = None
+        self._attempt += 1  # Makes the callbacks that are still pending for this attempt do nothing.
+        ring = outcome.ring
+        if ring is None:
+            if outcome.abstaining and request.attempts >= ABSTENTIONS_MAX and not request.sent:
+                self._finish(self._stuck(outcome.abstaining))
+            else:
+                request.highest = max(outcome.highest, request.highest)
+                self._retry(request)
+            return
+        ours = outcome.end is End.DECIDED and ring == request.proposed
+
+        def learned(_: object) -> None:
+            if outcome.end is End.DECIDED:
+                self._announce()
+            if self._current is not request:
+                return
+            if ours:
+                self._finish(None)
+            else:
+                self._retry(request, soon=True)
+
+        self._rings.make_durable(self._chain.learn(ring), learned, lambda: self._disk_failed(request))
+
+    def _retry(self, request: _Request, soon: bool = False) -> None:
+        """Try again after a random backoff, or `soon`. Fails the change if it has had too many attempts."""
+        self._proposer = None
+        delay_ms = retry_delay_ms(max(1, request.attempts), self._ports.rng)
+        if delay_ms is None:
+            self._finish(self._undecided(request))
+            return
+
+        def again() -> None:
+            if self._current is request and self._proposer is None:
+                self._try(request)
+
+        self._ports.scheduler.call_later(0.0 if soon else delay_ms, again)
+
+    def _undecided(self, request: _Request) -> Failure:
+        """Return the failure for a change that has used up its attempts."""
+        if request.decided:
+            return Failure("unknown", "the change was decided, and this node's disk does not take it: ask another node")
+        if not request.sent:
+            return Failure("unavailable", "no majority of the members answered in time: nothing was changed")
+        text = "no majority of the members answered in time: the change may or may not be decided yet"
+        return Failure("unknown", text)
+
+    def _stuck(self, abstaining: Sequence[int]) -> Failure:
+        """Return an error with advice for a change that is blocked because the `abstaining` voters lost their Paxos
+        state."""
+        away = [number for number in self._chain.ring.voters if number in self._peers.disconnected]
+        forgetful = self._peers.names(list(abstaining))
+        stores = "its store was" if len(forgetful) == 1 else "their stores were"
+        text = f"{', '.join(forgetful)} cannot vote: {stores} lost, or set back to an earlier state"
+        if away:
+            names = ", ".join(self._peers.names(away))
+            lost = " ".join(f"--lost {shell_word(name)}" for name in self._peers.names(away))
+            text += (
+                f", and what it has voted for may be known to {names} alone. Start {names}; if it is lost for good, run"
+                f" `quorate force {lost}`"
+            )
+        else:
+            one = forgetful[-1]
+            text += (
+                f". Stop {one}, run `quorate force --lost {shell_word(one)}`, and start {one} again, which hands"
+                " over its data and ends. Then add a new node"
+            )
+        return Failure("unavailable", f"nothing was changed: {text}")
+
+    def _announce(self) -> None:
+        for member in self._view.other_numbers:
+            self._rings.tell(member)
+
+    # --- voting ---
+
+    def vote(self, member: int, message: Prepare | Accept) -> None:
+        """Answer the proposer `member`, which may be this node, once the answer is durable."""
+
+        def reply(answer: Reply) -> None:
+            if member == self._ports.number:
+                self.on_reply(member, answer)
+                return
+            if isinstance(answer, Refusal) and answer.ring is not None:
+                answer = replace(answer, ring=self._rings.for_member(member, answer.ring))
+            self._ports.transport.send(member, answer)
+
+        chain = self._chain
+        held = chain.on_prepare(member, message) if isinstance(message, Prepare) else chain.on_accept(member, message)
+        self._rings.make_durable(held, reply)
+
+    # --- what others have left unfinished ---
+
+    def _look_for_unfinished(self) -> None:
+        self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._look_for_unfinished)
+        unfinished = self._chain.unfinished
+        now_ms = self._ports.clock.monotonic_ms()
+        if unfinished is None or unfinished != self._unfinished:
+            self._unfinished, self._unfinished_since_ms = unfinished, now_ms
+            return
+        voters = self._chain.ring.voters
+        if self.deciding or self._ports.number not in voters:
+            return
+        if now_ms - self._unfinished_since_ms < UNFINISHED_AFTER_MS * (1 + voters.index(self._ports.number)):
+            return
+        self._unfinished_since_ms = now_ms
+        log.info("proposing ring version %d again, because its vote was not completed", unfinished.version)
+        try:
+            wanted = of_value(unfinished)
+        except QuorateError as error:
+            log.error("a ring that was voted for cannot be read: %s", error)
+            return
+
+        def finish(present: ClusterMetadata) -> ClusterMetadata:
+            if present.ring.version + 1 != wanted.ring.version:
+                raise CallerError("it was decided meanwhile")
+            return wanted
+
+        self.decide(finish, lambda failure: None)

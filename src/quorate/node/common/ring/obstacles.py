@@ -1,0 +1,123 @@
+"""Explains to the operator which unreachable members block a ring change (a *plan*), and what to do about each.
+
+A plan can finish without some members, as far as the rules of `metadata.plans.advance` allow. An unreachable member
+that the plan does need is named in the reply to the command, and wherever the plan is shown.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.failure import Failure
+from quorate.base.plain_text import shell_word
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.ring.transition import Stage
+from quorate.interface.store import MembershipChange
+from quorate.metadata.contents import ClusterMetadata, quorums
+from quorate.metadata.paxos.protocol import majority
+from quorate.metadata.placement.joint import JointPlacements
+from quorate.metadata.plans.advance import held_up_by
+from quorate.metadata.plans.removal_advice import removal
+from quorate.metadata.view import NodeView
+from quorate.net.waits import pause
+from quorate.node.common.context import NodeContext
+
+CONNECTING_MS: Final = 1_000.0
+"""How long to wait for a majority to connect. A node that has just started needs up to this long to reach its peers."""
+LOOK_INTERVAL_MS: Final = 50.0
+
+
+async def no_majority(node: NodeContext) -> Failure | None:
+    """Wait briefly for a majority of the voters to be connected. Returns a failure with advice if it is not."""
+    ports, peers = node.ports, node.peers
+    ends_ms = ports.clock.monotonic_ms() + CONNECTING_MS
+    while True:
+        voters = node.rings.chain.ring.voters
+        away = [number for number in voters if number != ports.number and not peers.connected(number)]
+        if len(voters) - len(away) >= majority(voters):
+            return None
+        if ports.clock.monotonic_ms() >= ends_ms:
+            text = _way_out(peers, away, "so there is no majority")
+            return Failure("unavailable", f"nothing was changed. {_list(peers, away)}: not answering, {text}")
+        await pause(ports, LOOK_INTERVAL_MS)
+
+
+def blocked_by(node: NodeContext, leavers_away: Collection[int], newcomers_are_late: bool) -> list[str]:
+    """Return advice about the unreachable members that block the current plan: one message for each kind of problem."""
+    view, peers, transition = node.view, node.peers, node.view.ring.transition
+    if transition is None:
+        return []
+    found = []
+    down, voters = peers.unusable(), node.rings.chain.ring.voters
+    silent = [number for number in voters if number in down]
+    if len(voters) - len(silent) < majority(voters):
+        text = "so there is no majority to decide the next stage"
+        return [f"{_list(peers, silent)}: not answering, {_way_out(peers, silent, text)}"]
+    needed = held_up_by(view.joint, down, view.quorums)
+    newcomers = [number for number in needed if number in transition.joining]
+    if newcomers and newcomers_are_late:
+        text = "must receive its data first. Start it, or take the plan back with `quorate abort`"
+        if view.joint.connecting:
+            text = "has to connect first. Start it; if it does not connect within a minute, the plan is taken back"
+        found.append(f"{_list(peers, newcomers)}: not answering, and {text}")
+    holders = [number for number in needed if number not in newcomers]
+    if holders:
+        way_out = removal_of(view, [*holders, *transition.stopped], may_plan=transition.reads_before)
+        if transition.reads_before:
+            way_out = f"`quorate abort`, and then {way_out}"
+        them, are = ("them", "they are") if len(holders) > 1 else ("it", "it is")
+        found.append(
+            f"{_list(peers, holders)}: not answering, and the plan waits for {them}. Start {them}. If {are} lost for"
+            f" good, run {way_out}"
+        )
+    patience = [number for number in leavers_away if number not in holders]
+    if patience:
+        found.append(
+            f"{_list(peers, patience)}: not answering. The plan gives it a minute to hand over what it holds, and then "
+            "goes on; if it comes back later, it hands that over then"
+        )
+    return found
+
+
+def obstructs(view: NodeView, peers: Peers, begun: ClusterMetadata, change: MembershipChange) -> list[str]:
+    """Return why a proposed plan could not finish with the members that are reachable now, or an empty list.
+
+    A plan that cannot finish should not begin: it would have to be aborted, and its joining nodes could then not join
+    again. `begun` is the metadata as it would be once the plan has begun.
+    """
+    down = peers.unusable()
+    transition = begun.ring.transition
+    if transition is None or not down:
+        return []
+    copying = replace(begun.ring, transition=replace(transition, stage=Stage.READ_OLD))
+    needed = held_up_by(JointPlacements(copying), down, quorums(begun))
+    if not needed:
+        return []
+    leaves = not change.stopped and all(number in transition.leaving for number in needed)
+    way_out = "add --stopped to give up what only it has" if leaves else f"run {removal_of(view, down)}"
+    them, are = ("them", "they are") if len(needed) > 1 else ("it", "it is")
+    return [
+        f"{_list(peers, needed)}: not answering, and this change needs data from {them}. Start {them} first. If {are}"
+        f" lost for good, {way_out}"
+    ]
+
+
+def removal_of(view: NodeView, lost: Collection[int], may_plan: bool = True) -> str:
+    """Return the shell command that removes the `lost` members. If the running plan can be aborted, the command is the
+    one to run after `quorate abort`."""
+    before = view.joint.reads_before
+    members = view.read_ring.members if before else view.ring.members
+    return removal(members, lost, [quorum.before.n if before else quorum.n for quorum in view.quorums], may_plan)
+
+
+def _way_out(peers: Peers, away: list[int], text: str) -> str:
+    lost = " ".join(f"--lost {shell_word(name)}" for name in peers.names(away))
+    them = "enough of them; if they are" if len(away) > 1 else "it; if it is"
+    return f"{text}. Start {them} lost for good, run `quorate force {lost}`"
+
+
+def _list(peers: Peers, numbers: Collection[int]) -> str:
+    return ", ".join(peers.names(list(numbers)))

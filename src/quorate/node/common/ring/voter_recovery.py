@@ -1,0 +1,143 @@
+"""Lets a node that has lost its disk vote on ring changes again, by asking the other voters (the rules: `recovery`).
+
+Before the loss, the node may have confirmed a newer ring than it knows now. Serving under an older ring could miss
+writes (`plans.advance`), so the node serves only after it has found the current one.
+
+If some voters stay unreachable for `PATIENCE_MS`, it serves (but does not vote) once a majority reports the same ring.
+Otherwise one lost disk and one node down would block writes. This has a risk. If this node and an unreachable one
+decided a newer ring, that ring stays unknown until the other node returns. Reads under the newer ring may then miss
+writes that were acknowledged in the meantime.
+
+A *wiped* store is one that started empty in an existing cluster. It does not serve while it reaches only other wiped
+stores, because the data may be on members that it does not know.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.metadata.paxos.ledger import Memory
+from quorate.metadata.paxos.protocol import RecoveryAnswer, RecoveryQuestion, majority
+from quorate.metadata.paxos.recovery import NONCE_BYTES, RecoveryRound
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+
+log = logging.getLogger(__name__)
+
+ASK_INTERVAL_MS: Final = 250.0
+ROUNDS_HEARD_MAX: Final = 8
+"""Late answers are accepted for this many recent rounds of questions, which span two seconds."""
+PATIENCE_MS: Final = 5_000.0
+WARN_AFTER_MS: Final = 1_000.0
+"""A wiped node logs a warning if no member with data has answered after this long. Running members answer sooner."""
+
+
+class VoterRecovery(Component):
+    """Asks recovery questions while this node has lost its votes, and answers those of other nodes."""
+
+    def __init__(self, node: NodeContext) -> None:
+        super().__init__(node)
+        self._round: RecoveryRound | None = None
+        self._rounds: dict[int, RecoveryRound] = {}
+        """The most recent rounds, by nonce."""
+        self._began_ms = 0.0
+        self._asking = False
+        self._warned = False
+
+    def start(self) -> None:
+        """Start asking the other voters, if this node has lost the record of its votes.
+
+        Call this after each ring change too: some rings show that the node must recover again
+        (`metadata.paxos.voting_rights`).
+        """
+        if not self._asking and self._rings.chain.is_recovering:
+            self._asking = True
+            self._began_ms = self._ports.clock.monotonic_ms()
+            self._ask()
+
+    def on_connected(self) -> None:
+        """Repeat the current question, because another member can now be reached."""
+        if self._asking and self._round is not None:
+            self._put(self._round)
+
+    def _ask(self) -> None:
+        chain = self._rings.chain
+        self._asking = chain.is_recovering and not self._rings.failed
+        if not self._asking:
+            return
+        self._ports.scheduler.call_later(ASK_INTERVAL_MS, self._ask)
+        if chain.memory is Memory.ABSTAINING:
+            # Start a new round. To vote again, this node needs all other voters to report in one round that no vote is
+            # under way.
+            self._round = None
+        self._judge(self._ask_once())
+
+    def _ask_once(self) -> RecoveryRound:
+        """Ask the voters of this node's newest ring, and return the round that collects their answers."""
+        base = self._rings.chain.ring
+        if self._round is None or self._round.base.id != base.id:
+            nonce = int.from_bytes(self._ports.rng.token_bytes(NONCE_BYTES), "big") ^ self._ports.rng.below(1 << 62)
+            self._round = RecoveryRound(self._ports.number, base, nonce)
+            self._rounds[nonce] = self._round
+            if len(self._rounds) > ROUNDS_HEARD_MAX:
+                del self._rounds[next(iter(self._rounds))]
+        self._put(self._round)
+        return self._round
+
+    def _put(self, recovery: RecoveryRound) -> None:
+        for member, question in recovery.questions():
+            self._ports.transport.send(member, question)
+
+    def on_question(self, member: int, message: RecoveryQuestion) -> None:
+        answer = self._rings.chain.on_recovery_question(message)
+        if answer.ring is not None:
+            answer = replace(answer, ring=self._rings.for_member(member, answer.ring))
+        self._ports.transport.send(member, answer)
+
+    def on_answer(self, member: int, message: RecoveryAnswer) -> None:
+        recovery = self._rounds.get(message.nonce)
+        if recovery is None or not self._asking:
+            return
+        recovery.on_answer(member, message)
+        newer = recovery.newer
+        if newer is not None:
+            self._round, self._rounds = None, {}
+            self._rings.learn(newer)
+            self._ports.scheduler.call_soon(self._ask_anew)
+        else:
+            self._judge(recovery)
+
+    def _ask_anew(self) -> None:
+        """Ask about a newly learned ring without waiting for the next interval."""
+        if self._asking and self._round is None:
+            self._ask_once()
+
+    def _judge(self, recovery: RecoveryRound) -> None:
+        if recovery.base.id != self._rings.chain.ring.id:
+            return
+        if self._rings.chain.wiped:
+            self._wait_for_reminder(recovery)
+            return
+        if recovery.brings_something:
+            self._rings.make_durable(self._rings.chain.recover(recovery), self._recovered)
+        if recovery.memory is None and not self._view.serves and self._view.version == recovery.base.version:
+            enough = 1 + recovery.heard >= majority(recovery.base.voters)
+            if enough and self._ports.clock.monotonic_ms() - self._began_ms >= PATIENCE_MS:
+                log.warning(
+                    "this store is new, or was set back, and not all members answer: it serves by what a majority says"
+                )
+                self._view.start_serving()
+
+    def _wait_for_reminder(self, recovery: RecoveryRound) -> None:
+        if recovery.reminds:
+            self._rings.make_durable(self._rings.chain.be_reminded(), lambda _: self._judge(recovery))
+        elif not self._warned and self._ports.clock.monotonic_ms() - self._began_ms >= WARN_AFTER_MS:
+            self._warned = True
+            log.warning("%s", self._rings.why_not_serving)
+
+    def _recovered(self, _: None) -> None:
+        if self._rings.chain.memory is not Memory.LOST:
+            self._view.start_serving()

@@ -1,0 +1,5 @@
+"""Buckets with `conflicts=none`, in which a majority of a key's replicas decides each write.
+
+Read `groups` first: a leader and a short log for each set of replicas. `watches` and `transactions` build on it.
+`values.registers` says what requests do to the records.
+"""

@@ -1,0 +1,134 @@
+"""Commits a transaction in one round, if all its keys are in one group.
+
+The commit is a put of the transaction's first key, the *primary*, whose step `COMMIT_ALL` carries the other puts. So it
+is forwarded and repeated like any write, and the primary's completion record makes it run only once. The leader checks
+every key's version, and puts all the new records into one entry.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import bucket_of_storage_key, storage_key
+from quorate.base.limits import ONE_ROUND_RECORDS_BYTES_MAX
+from quorate.dynamo.requests import Outcome, PutResult
+from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
+from quorate.node.common.buckets.live_buckets import LiveBuckets
+from quorate.node.common.context import NodeContext
+from quorate.node.consistent.groups.key_writes import KeyWrite
+from quorate.node.consistent.proposals import may_have_dropped_completion
+from quorate.values.elements.changes import are_possible
+from quorate.values.plain.operations import FORGOTTEN
+from quorate.values.registers.register_values import RegisterValue, Result
+from quorate.values.requests import Delivery, PutRequest
+from quorate.values.transactions.intents import Blocked
+from quorate.values.transactions.protocol import GUARD
+from quorate.values.versions.contexts import context_of
+
+NEEDS_INTENTS: Final = PutResult(EMPTY_CONTEXT, 0, (-1,), False)
+"""Refuses a commit that one round cannot do. Other refusals list the positions of the keys that have changed."""
+
+_decode: Final = msgspec.msgpack.Decoder(list[PutRequest]).decode
+
+
+def others_of(node: NodeContext, live_buckets: LiveBuckets, commit: PutRequest) -> dict[bytes, PutRequest]:
+    """The other puts of a commit, by storage key. One with the step `GUARD` only checks its key's version."""
+    assert commit.step is not None
+    try:
+        puts = _decode(commit.step.puts)
+    except msgspec.DecodeError as error:
+        raise CallerError(f"a commit cannot be decoded: {error}") from error
+    view, found = node.view, {}
+    for put in puts:
+        if not are_possible(put.changes):
+            raise CallerError("a commit has changes that no node makes")
+        key = storage_key(node.place(view.bucket(put.bucket), put.bucket, put.key)[0], put.bucket, put.key)
+        found[key] = live_buckets.with_own_context(put) if view.has_bucket_epochs else put
+    return found
+
+
+def may_commit_together(node: NodeContext, live_buckets: LiveBuckets, key: bytes) -> bool:
+    """False if writes of `key` are restricted now. With intents, each put then gets the answer that is due to it."""
+    bucket = node.view.bucket_of(key)
+    if not bucket.serialised or bucket.converting or bucket.read_only:
+        return False
+    if node.write_holds.until_ms and node.write_holds.refusal(bucket_of_storage_key(key)) is not None:
+        return False
+    has_ended = node.view.has_bucket_epochs and live_buckets.has_ended(bucket_of_storage_key(key))
+    return not (has_ended or node.read_only_mode.no_growth)
+
+
+def result_without_running(
+    node: NodeContext, ring_version: int, delivery: Delivery | None, primary: RegisterValue
+) -> Result | Blocked | None:
+    """The result of a commit or program that has run before, or cannot run now. None if it must run."""
+    if delivery is None:
+        return Failure("caller", "a commit has no number")
+    if may_have_dropped_completion(node.view, ring_version, delivery):
+        return Failure("unknown", FORGOTTEN)
+    earlier = primary.earlier(delivery)
+    if earlier is None and primary.pending is not None and primary.pending.intent is not None:
+        return Blocked(primary.pending.intent, None)
+    return earlier
+
+
+def apply_all(
+    node: NodeContext,
+    ring_version: int,
+    commit: PutRequest,
+    others: dict[bytes, PutRequest],
+    writes: list[KeyWrite],
+    locked: list[bytes],
+    refusal: PutResult | None,
+) -> tuple[Result | Blocked, list[KeyWrite]]:
+    """Run a commit on `writes`, the primary first. Returns its result, and the writes that take effect.
+
+    `locked` are the keys that other transactions have locked. With a `refusal`, only an earlier attempt can succeed.
+    """
+    primary, delivery = writes[0].value, commit.delivery
+    if (earlier := result_without_running(node, ring_version, delivery, primary)) is not None:
+        return earlier, writes[:1]
+    assert delivery is not None
+    if sum([write.size_bytes for write in writes]) > ONE_ROUND_RECORDS_BYTES_MAX:
+        refusal = NEEDS_INTENTS
+    puts = [replace(commit, step=None, delivery=None), *others.values()]
+    result = refusal or _refusal(puts, writes, locked) or _written(puts, writes)
+    is_done = isinstance(result, PutResult) and result.done
+    if is_done or delivery.attempt:
+        primary.complete(delivery, commit, result)
+    return result, writes if is_done else writes[:1]
+
+
+def _refusal(puts: list[PutRequest], writes: list[KeyWrite], locked: list[bytes]) -> PutResult | None:
+    changed: list[Outcome] = []
+    for position, (put, write) in enumerate(zip(puts, writes, strict=True)):
+        value = write.value
+        if write.key in locked or (value.pending is not None and value.pending.intent is not None):
+            changed.append(position)
+        elif put.condition:
+            value.delete_if_expired()
+            if put.context is None or put.context.clock != context_of(value.record).clock:
+                changed.append(position)
+    return PutResult(EMPTY_CONTEXT, 0, tuple(changed), False) if changed else None
+
+
+def _written(puts: list[PutRequest], writes: list[KeyWrite]) -> PutResult | Failure:
+    """Run the puts. The primary's comes last, because its record is stored even if the commit fails."""
+    outcomes: list[Outcome] = []
+    for position in [*range(1, len(puts)), 0]:
+        put = puts[position]
+        if put.step is not None and put.step.action == GUARD:
+            continue
+        result = writes[position].value.apply(put)
+        if isinstance(result, Failure):
+            return result
+        if not (isinstance(result, PutResult) and result.done):
+            return PutResult(EMPTY_CONTEXT, 0, (position,), False)
+        if not put.condition:
+            outcomes.append(result.outcomes[0] if result.outcomes else None)
+    return PutResult(EMPTY_CONTEXT, 0, tuple(outcomes))

@@ -1,0 +1,418 @@
+"""Runs requests at a group's leader, on the latest records, decided or not.
+
+The code for one key is that of every `conflicts=none` write (`values.registers.register_values`). A request never waits
+for the round of an earlier one, so a busy key is as fast as the leader's processor.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from quorate.base.errors import CallerError, Overloaded, StorageError
+from quorate.base.failure import Failure, FailureKind
+from quorate.base.keyspace import storage_key
+from quorate.base.ports import Clock
+from quorate.dynamo.requests import GetResult, PutResult
+from quorate.dynamo.versions.actor import EPOCH_MASK
+from quorate.dynamo.versions.record import Actor, Record
+from quorate.node.available.merging.put import Forwarder
+from quorate.node.common.buckets.live_buckets import LiveBuckets
+from quorate.node.common.context import NodeContext
+from quorate.node.common.pages.incremental_writes import PRECOMPUTATIONS_MAX, precompute
+from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.consistent.groups.commits import (
+    NEEDS_INTENTS,
+    apply_all,
+    may_commit_together,
+    others_of,
+    result_without_running,
+)
+from quorate.node.consistent.groups.key_writes import KeyWrite, is_group_ballot, latest_record
+from quorate.node.consistent.groups.leader import Leader, Reply
+from quorate.node.consistent.groups.loads import Loads
+from quorate.node.consistent.groups.programs import GroupKeys
+from quorate.node.consistent.lock_table import LockTable
+from quorate.node.consistent.proposals import OwnEvents, apply_once
+from quorate.replica.registers.register_store import Held
+from quorate.values.elements.changes import IF_UNCHANGED, long_write_ms
+from quorate.values.intent_types import KeyName
+from quorate.values.pages.incremental_write import NeedsSteps
+from quorate.values.pages.page_set import PageSet
+from quorate.values.registers.register_values import RegisterValue, Result
+from quorate.values.registers.registers import pending_of
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.intents import Blocked
+from quorate.values.transactions.protocol import (
+    APPLY,
+    COMMIT_ALL,
+    RESERVE,
+    RUN,
+    RunProgram,
+    is_repeatable,
+    is_speculative,
+    needs_sync,
+)
+from quorate.values.transactions.traces import ANY, WRITTEN
+
+_PROGRAMS_MS_MAX: Final = 10.0
+"""Once programs have taken this long in one iteration of the event loop, the others wait for the next."""
+_WAITS_MAX: Final = 5
+"""How often a program waits for keys to be loaded, or to be released by another transaction."""
+
+
+class Job:
+    """Requests for one key, which hold its queue until `done` is called."""
+
+    def __init__(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
+        self.key = key
+        self.requests = requests
+        self.done = done
+        self.one_by_one = False
+        self.pages: PageSet | None = None
+        """The pages that were prepared in steps for the first request, a large write."""
+        self.precomputations = 0
+        self.is_paused = False
+        self.awaits_former_group = False
+
+
+def fail(node: NodeContext, requests: list[WaitingRequest], kind: FailureKind, message: str) -> None:
+    for one in requests:
+        if one.answered:
+            continue
+        if isinstance(one.request, PutRequest):
+            one.answer(node.load.put_failed(Failure(kind, message)))
+        else:
+            one.answer(node.load.get_failed(Failure("unavailable", message)))
+
+
+def lacking_majority(node: NodeContext, missing: list[int]) -> str:
+    return f"a majority of the key's replicas is needed, and cannot be reached: {', '.join(node.peers.names(missing))}"
+
+
+def _commit_of(one: WaitingRequest) -> PutRequest | None:
+    """The request of `one` if it is a commit or a program, which may use other keys too."""
+    request = one.request
+    if not isinstance(request, PutRequest) or request.step is None:
+        return None
+    return request if request.step.action in (COMMIT_ALL, RUN) else None
+
+
+class Executor:
+    def __init__(
+        self,
+        node: NodeContext,
+        live_buckets: LiveBuckets,
+        lock_table: LockTable,
+        loads: Loads,
+        serves: Callable[[Leader, bytes], bool],
+        resume: Callable[[Job], None],
+    ) -> None:
+        """`serves(leader, key)` is True if the key is in that leader's group now. `resume` continues a paused job."""
+        self._node = node
+        self._live_buckets = live_buckets
+        self._lock_table = lock_table
+        self._loads = loads
+        self._serves = serves
+        self._resume = resume
+        self._registers = node.storage.registers
+        self._first_actor: Actor = 0
+        self.run_program: RunProgram = lambda program, keys: None
+        self._programs_ms = 0.0
+
+    def use_new_actors(self) -> None:
+        """Stop writing as the actors used so far. A record may lack writes of theirs, whose dots must not repeat."""
+        self._first_actor = 0
+
+    def step(self, leader: Leader, job: Job) -> bool:
+        """Run the job's next requests. Returns False if the job has paused, and will be resumed."""
+        requests, count = job.requests, 1
+        commit = _commit_of(requests[0])
+        while commit is None and not job.one_by_one and count < len(requests) and _commit_of(requests[count]) is None:
+            count += 1
+        batch, node = requests[:count], self._node
+        if (full := leader.read_only_voters()) and any(isinstance(one.request, PutRequest) for one in batch):
+            fail(node, batch, "unavailable", f"too many replicas are read-only: {', '.join(node.peers.names(full))}")
+            del requests[:count]
+            return True
+        try:
+            if not (self._run(leader, job, batch) if commit is None else self._commit(leader, job, commit)):
+                return False
+        except NeedsSteps:
+            job.one_by_one = True
+            return True
+        except CallerError as error:
+            if count > 1:
+                job.one_by_one = True
+                return True
+            fail(node, batch, "caller", str(error))
+        except Overloaded as error:
+            fail(node, batch, "overloaded", str(error))
+        except StorageError as error:
+            node.storage.pages.restore(error)
+            fail(node, batch, "unavailable", f"this node cannot read its copy of the key: {error}")
+        del requests[:count]
+        job.pages, job.precomputations = None, 0
+        return True
+
+    def _run(self, leader: Leader, job: Job, batch: list[WaitingRequest]) -> bool:
+        node, key = self._node, job.key
+        held = latest_record(self._registers, leader.tail, leader, key)
+        if self._must_load(leader, key, held):
+            self._load(job, [key])
+            return False
+        write = self._begin(key, held, [one.request for one in batch], job.pages)
+        value, bucket, marker = write.value, node.view.bucket_of(key), write.events.marker
+        value.pages.requires_steps = bool(value.fanout) and job.precomputations < PRECOMPUTATIONS_MAX
+        try:
+            results = [apply_once(node, leader.term.ring_version, bucket, key, value, one) for one in batch]
+        except NeedsSteps as wanted:
+            if len(batch) > 1:
+                raise
+            wanted.incremental.minted = 0 if write.events.marker == marker else write.events.marker
+            self._precompute(job, wanted, value.pages)
+            return False
+        syncs_step = self._registers.syncs_transactions and any(map(_needs_sync, batch))
+        if write.encode(node, leader.ballot, 0):
+            leader.write(key, write.body, write.store(node), bucket.synced or syncs_step, write.changes_pending)
+        synced = syncs_step or (bucket.synced and bool(write.body)) or leader.awaits_sync(key)
+        for one, result in zip(batch, results, strict=True):
+            if is_speculative(one.request) and not isinstance(result, Blocked):
+                node.ports.scheduler.call_soon(partial(one.answer, result))  # The commit will check this read.
+            else:
+                self._hold(leader, key, one, result, bool(write.body), synced)
+        return True
+
+    def _commit(self, leader: Leader, job: Job, request: PutRequest) -> bool:
+        """Run a transaction's commit: check the versions of all its keys, and write all of them or none."""
+        node, step = self._node, request.step
+        assert step is not None
+        if step.action == RUN:
+            return self._program(leader, job, request)
+        others = others_of(node, self._live_buckets, request)
+        keys = [job.key, *others]
+        refusal = None
+        if not all(may_commit_together(node, self._live_buckets, key) and self._serves(leader, key) for key in keys):
+            keys, refusal = keys[:1], NEEDS_INTENTS
+        found = {key: latest_record(self._registers, leader.tail, leader, key) for key in keys}
+        if unloaded := [key for key, held in found.items() if self._must_load(leader, key, held)]:
+            self._load(job, unloaded)
+            return False
+        writes = [self._begin(key, held, [others.get(key, request)], None) for key, held in found.items()]
+        locked = [key for key in keys if self._lock_table.holds_off(key, step.ticket)]
+        result, writes = apply_all(node, leader.term.ring_version, request, others, writes, locked, refusal)
+        if self._append(leader, job, result, keys, writes):
+            self._lock_table.release(keys, step.ticket)
+        return True
+
+    def _append(
+        self, leader: Leader, job: Job, result: Result | Blocked, keys: list[bytes], writes: list[KeyWrite]
+    ) -> bool:
+        """Put the `writes` of a transaction that has used `keys` into one entry. True if it has changed a value."""
+        node = self._node
+        changed = [write for write in writes if write.value.dot is not None]
+        buckets = {write.key[2 : 3 + write.key[2]] for write in changed}
+        trace = 0 if len(changed) < 2 else WRITTEN if len(buckets) == 1 else ANY
+        writes = [write for write in writes if write.encode(node, leader.ballot, trace if write in changed else 0)]
+        pushes = [write.store(node) for write in writes]
+        synced = any(node.view.bucket_of(write.key).synced for write in writes)
+        for write, push in zip(writes, pushes, strict=True):
+            leader.write(write.key, write.body, push, synced or len(writes) > 1, trace > 0)
+        synced = synced or (trace > 0 and self._registers.syncs_transactions) or any(map(leader.awaits_sync, keys))
+        self._hold(leader, job.key, job.requests[0], result, bool(writes), synced, [write.key for write in writes])
+        return bool(changed)
+
+    # --- programs ---
+
+    def _program(self, leader: Leader, job: Job, request: PutRequest) -> bool:
+        node, one, delivery = self._node, job.requests[0], request.delivery
+        if self._programs_ms > _PROGRAMS_MS_MAX:
+            node.ports.scheduler.call_soon(partial(self._resume, job))
+            return False
+        held = latest_record(self._registers, leader.tail, leader, job.key)
+        if self._must_load(leader, job.key, held):
+            self._load(job, [job.key])
+            return False
+        keys = GroupKeys(node.ports.clock.wall_ms(), partial(self._open, leader, request))
+        first = self._begin(job.key, held, [request], None, keys)
+        result = result_without_running(node, leader.term.ring_version, delivery, first.value)
+        if result is not None:
+            self._append(leader, job, result, [job.key], [first])
+            return True
+        assert delivery is not None
+        keys.first = first
+        reply = self._timed(request, keys)
+        if (keys.unloaded or keys.is_held) and one.waits < _WAITS_MAX:
+            one.waits += 1
+            if keys.unloaded:
+                self._load(job, keys.unloaded)
+                return False
+            one.hold()
+            node.ports.scheduler.call_later(1 << one.waits, partial(node.queues.resume, job.key, [one]))
+            return True
+        result, writes = keys.conclude(request, delivery, reply)
+        self._append(leader, job, result, [write.key for write in writes], writes)
+        return True
+
+    def _timed(self, request: PutRequest, keys: GroupKeys) -> bytes | None:
+        """Run a program, and add its duration to that of the others in this iteration of the event loop."""
+        assert request.step is not None
+        ports = self._node.ports
+        began_ms = ports.clock.monotonic_ms()
+        reply = self.run_program(request.step.puts, keys)
+        if not self._programs_ms:
+            ports.scheduler.call_soon(self._begin_iteration)
+        self._programs_ms += ports.clock.monotonic_ms() - began_ms
+        return reply
+
+    def _begin_iteration(self) -> None:
+        self._programs_ms = 0.0
+
+    def _open(self, leader: Leader, request: PutRequest, name: KeyName, keys: GroupKeys) -> KeyWrite | None:
+        node, view = self._node, self._node.view
+        bucket = view.bucket_epochs.live(name[0]) if view.has_bucket_epochs else name[0]
+        key = storage_key(node.place(view.bucket(bucket), bucket, name[1])[0], bucket, name[1])
+        if not (may_commit_together(node, self._live_buckets, key) and self._serves(leader, key)):
+            return None
+        keys.is_held = self._lock_table.holds_off(key, 0)
+        if keys.first is not None and key == keys.first.key:
+            return None if keys.is_held else keys.first
+        held = latest_record(self._registers, leader.tail, leader, key)
+        pending = pending_of(held.register)
+        keys.is_held |= pending is not None and pending.intent is not None
+        if self._must_load(leader, key, held):
+            keys.unloaded.append(key)
+        return None if keys.is_held else self._begin(key, held, [request], None, keys)
+
+    def _hold(
+        self,
+        leader: Leader,
+        key: bytes,
+        one: WaitingRequest,
+        result: Result | Blocked,
+        has_written: bool,
+        synced: bool,
+        keys: list[bytes] | None = None,
+    ) -> None:
+        request, origin = one.request, 0
+        one.outcome = result
+        if not isinstance(request, PutRequest) or isinstance(result, Blocked):
+            has_written = False
+        elif request.step is not None and request.step.action == RESERVE:
+            leader.keep_current(request.step.transaction)  # That member is about to read its own copies.
+        elif request.delivery is not None:
+            origin = request.delivery.member
+            if request.condition == IF_UNCHANGED and origin != self._node.ports.number:
+                leader.keep_current(origin)
+        self._node.load.in_flight += 1
+        reply = Reply(key, one, (keys or [key]) if has_written else [])
+        reply.sender = _repeating_sender(one)
+        leader.hold(reply, synced, origin)
+
+    # --- records ---
+
+    def _must_load(self, leader: Leader, key: bytes, held: Held) -> bool:
+        """True unless `held` is known to be the key's latest record.
+
+        A record from before the group may be one of several that were never decided, so it is loaded in any case.
+        """
+        if key in leader.records or key in leader.tail.recent or self._loads.is_loaded(key):
+            return False
+        if held.register is not None and not is_group_ballot(held.ballot):
+            return True
+        return not self._loads.is_complete(key, self._node.view.bucket_of(key).scheme)
+
+    def load_early(self, leader: Leader, job: Job) -> bool:
+        """Load the job's key during a takeover, if voters are distant. Returns True if the job has paused for that.
+
+        One after the other, the round trips to forward, take over, load and write could exceed the time limit. A load
+        does not depend on the term: later writes are in the adopted tail, or else leave a gap, which voids the load.
+        """
+        if leader.first or not self._node.peers.patience_ms(leader.tail.voters):
+            return False
+        try:
+            held = latest_record(self._registers, leader.tail, leader, job.key)
+        except StorageError:
+            return False  # `step` reports it.
+        must_load = self._must_load(leader, job.key, held)
+        if must_load:
+            self._load(job, [job.key])
+        return must_load
+
+    def _load(self, job: Job, keys: list[bytes]) -> None:
+        node = self._node
+
+        def on_loaded(missing: list[int]) -> None:
+            if missing and node.view.version == version:
+                requests, job.requests = job.requests, []
+                fail(node, requests, "unavailable", lacking_majority(node, missing))
+            node.ports.scheduler.call_soon(partial(self._resume, job))
+
+        version = node.view.version
+        left_ms = max([one.ends_ms for one in job.requests]) - node.ports.clock.monotonic_ms()
+        self._loads.load(keys, max(1, int(left_ms)), on_loaded)
+
+    def _begin(
+        self, key: bytes, held: Held, requests: list[object], pages: PageSet | None, clock: Clock | None = None
+    ) -> KeyWrite:
+        node, storage = self._node, self._node.storage
+        base = KeyWrite.base_of(storage.pages, key, held)
+        events = OwnEvents(storage.new_versions, self._own_actor(base))
+        if pages is not None and pages.incremental is not None:
+            events.minted = pages.incremental.minted
+        elif (base is not None and base.elements) or any(map(_may_have_elements, requests)):
+            pages = storage.pages.of(key)
+        ttl_ms, fanout = node.view.bucket_of(key).ttl_ms, node.ports.options.page_fanout
+        value = RegisterValue(events.next, clock or node.ports.clock, key, base, ttl_ms, pages, fanout)
+        return KeyWrite(key, held, base, value, events)
+
+    def _own_actor(self, record: Record | None) -> Actor:
+        """An actor of this node whose writes of the key are all in `record`, or 0. Raises `Overloaded`."""
+        if not self._first_actor:
+            self._first_actor = self._node.storage.epochs.mint()
+        first, found = self._first_actor, 0
+        if record is not None:
+            for actor in record.clock:
+                if first <= actor <= first | EPOCH_MASK and actor > found:
+                    found = actor
+        return found
+
+    def _precompute(self, job: Job, wanted: NeedsSteps, pages: PageSet) -> None:
+        """Compute a large write in steps, without blocking the event loop, and then resume its job."""
+        node, one = self._node, job.requests[0]
+        job.pages, job.one_by_one = pages, True
+        job.precomputations += 1
+        # The write of a committed transaction must not time out, because the key is unusable until it is applied.
+        is_committed = one.request.step is not None and one.request.step.action == APPLY
+
+        def on_precomputed(failure: Failure | None) -> None:
+            if failure is not None:
+                job.pages, job.precomputations = None, 0
+                fail(node, [job.requests.pop(0)], failure.kind, failure.message)
+            elif is_committed:
+                more_ms = long_write_ms(node.ports.options.request_timeout_ms, len(wanted.incremental.changes))
+                one.ends_ms = max(one.ends_ms, node.ports.clock.monotonic_ms() + more_ms)
+            node.ports.scheduler.call_soon(partial(self._resume, job))
+
+        precompute(node, pages, wanted.incremental, wanted.rules, None if is_committed else one, on_precomputed)
+
+
+def _repeating_sender(one: WaitingRequest) -> Forwarder | None:
+    """The node that has forwarded a request that succeeded, if it may send it again. Repeats get no early reply."""
+    sender, request = one.reply, one.request
+    if not isinstance(sender, Forwarder) or type(one.outcome) not in (GetResult, PutResult):
+        return None
+    if not isinstance(request, PutRequest):
+        return sender
+    delivery = request.delivery
+    is_first = delivery is not None and delivery.member == sender.member and not delivery.attempt
+    return sender if is_first and is_repeatable(request.step) else None
+
+
+def _needs_sync(one: WaitingRequest) -> bool:
+    return isinstance(one.request, PutRequest) and needs_sync(one.request.step)
+
+
+def _may_have_elements(request: object) -> bool:
+    return isinstance(request, PutRequest) and (bool(request.changes) or request.step is not None)

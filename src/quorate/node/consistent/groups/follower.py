@@ -1,0 +1,134 @@
+"""A voter's answers to the leader of a group: it promises terms and accepts entries, as a Paxos acceptor does."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import takewhile
+from typing import Any, Final
+
+from quorate.base.errors import PeerError
+from quorate.base.failure import Failure
+from quorate.base.limits import BYTES_PER_MS_MIN, IN_FLIGHT_REQUESTS_MAX
+from quorate.dynamo.quorum.messages import ForwardReply
+from quorate.dynamo.requests import GetResult
+from quorate.node.common.context import NodeContext
+from quorate.replica.registers.messages import Accept, Accepted, Entry, GroupMessage, Prepare, Promise, size_of
+from quorate.replica.registers.tail import Tail, is_same_term
+from quorate.storage.commit_queue import no_waiter
+from quorate.values.pages.layout import may_be_paged
+from quorate.values.registers.register_types import Ballot
+from quorate.values.registers.registers import ROUND_MAX
+
+UNCONFIRMED_PUT: Final = Failure("unknown", "this node could not store the write that the leader has made for it")
+UNCONFIRMED_GET: Final = Failure("unavailable", "this node could not confirm the leader's answer")
+"""These take the place of an early reply (`leader`) that does not hold. The request is then repeated."""
+
+
+def check_term(member: int, term: Ballot, ring_version: int) -> None:
+    if term.proposer != member or term.ring_version != ring_version or term.round > ROUND_MAX or term.step:
+        raise PeerError(f"member {member} leads under {term}, which is not its own term or is out of bounds")
+
+
+class Follower:
+    """The caller has checked the ring version, and has stored the message's term as promised if it is the highest."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._store = node.storage.tails
+        self._commits = node.storage.commits
+        self._sending: dict[tuple[int, ...], tuple[Ballot, float]] = {}
+        """For each group, the last term for which this node has sent entries, and when they should have arrived."""
+
+    def on_prepare(self, member: int, message: Prepare, tail: Tail) -> None:
+        """Promise the term, and send the entries that the candidate lacks."""
+        if tail.promised != message.term and tail.promised.proposer == member:
+            return  # The candidate would take a refusal, which has no entries, for a promise of its later term.
+        previous = message.last if message.last.step > tail.floor.step and tail.has(message.last) else tail.floor
+        entries = tail.after(previous.step) if tail.promised == message.term and tail.last > message.last else []
+        if entries:  # The candidate asks again and again, and large entries take a while to arrive.
+            now_ms = self._node.ports.clock.monotonic_ms()
+            term, due_ms = self._sending.get(tail.voters, (None, 0.0))
+            if term == message.term and now_ms < due_ms:
+                return
+            self._sending[tail.voters] = (message.term, now_ms + sum(map(size_of, entries)) / BYTES_PER_MS_MIN)
+        remembers = self._store.remembers(tail)
+        promise = Promise(message.ring_version, tail.voters, tail.promised, remembers, tail.last, previous, entries)
+        self._commits.wait(False, _call_if_stored, partial(self._node.peers.send, member, promise))
+
+    def on_accept(self, member: int, message: Accept, tail: Tail, age_ms: float) -> bool:
+        """Store the entries, and answer when they are written. Returns False if the message is not accepted."""
+        follows = tail.has(message.previous)
+        if tail.promised != message.term or not (follows or message.previous == message.floor):
+            refusal = Accepted(message.ring_version, tail.voters, tail.promised, message.serial, tail.last, True)
+            self._commits.wait(False, _call_if_stored, partial(self._node.peers.send, member, refusal))
+            return False
+        if self._must_wait(message, tail) or self.lacks_pages(member, message, age_ms, message.entries):
+            if follows:
+                tail.stable = max(tail.stable, min(message.stable, message.previous.step))
+            return False
+        entries = message.entries
+        if self._node.read_only_mode.reason:
+            entries = list(takewhile(lambda one: not (one.records and is_same_term(one.ballot, message.term)), entries))
+        self._store.accept(tail, message.previous, entries)
+        if not follows:
+            tail.term_ends = message.term_ends
+        if not is_same_term(tail.last, message.term):
+            raise PeerError("a leader's entries do not end in its own term")
+        tail.stable = max(tail.stable, min(message.stable, tail.last.step))
+        if message.applies:
+            self._store.apply(tail, tail.stable)
+        return True
+
+    def answer(self, member: int, message: Accept, tail: Tail) -> None:
+        """Raise the floor as an accepted message says, and acknowledge it."""
+        if tail.has(message.floor):
+            self._store.raise_floor(tail, message.floor)
+        is_whole = tail.last.step >= message.previous.step + len(message.entries)
+        if message.early_replies:
+            self._commits.wait(False, self._pass_on_if_stored, (member, message, is_whole))
+        if message.syncs:
+            self._store.sync(tail, partial(self._acknowledge, member, message, tail, tail.last))
+        elif message.wants_answer or not is_whole:
+            self._commits.wait(False, _call_if_stored, partial(self._acknowledge, member, message, tail, tail.last))
+        else:
+            self._commits.wait(False, no_waiter, None)
+
+    def _pass_on_if_stored(self, accepted: tuple[int, Accept, bool], durable: bool) -> None:
+        member, message, is_whole = accepted
+        self.pass_on(member, message, is_whole and durable)
+
+    def pass_on(self, member: int, message: Accept, is_stored: bool) -> None:
+        """Give the early replies in `message` to the requests that wait for them."""
+        for reply in message.early_replies:
+            failure = UNCONFIRMED_GET if type(reply.result) is GetResult else UNCONFIRMED_PUT
+            self._node.peers.dispatch.on_reply(member, reply if is_stored else ForwardReply(reply.id, failure), 0.0)
+
+    def _acknowledge(self, member: int, message: Accept, tail: Tail, last: Ballot) -> None:
+        synced, applied = (tail.synced.step, tail.synced_applied) if is_same_term(tail.synced, last) else (0, 0)
+        version, is_read_only = message.ring_version, bool(self._node.read_only_mode.reason)
+        answer = Accepted(
+            version, tail.voters, message.term, message.serial, last, False, synced, applied, is_read_only
+        )
+        self._node.peers.send(member, answer)
+
+    def _must_wait(self, message: Accept, tail: Tail) -> bool:
+        """True if the disk is too far behind, or a backup is being taken and the leader has not paused transactions."""
+        if message.syncs and self._commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX:
+            return True
+        if self._store.is_being_copied:
+            return any(entry.has_transaction and not tail.has(entry.ballot) for entry in message.entries)
+        return False
+
+    def lacks_pages(self, member: int, message: GroupMessage, age_ms: float, entries: list[Entry]) -> bool:
+        """True if a record needs pages that are not here. They are fetched, and `message` is then delivered again."""
+        pages = self._node.storage.pages
+        for entry in entries:
+            for key, body in entry.records.items():
+                if may_be_paged(body) and pages.defers(member, message, age_ms, key, body):
+                    return True
+        return False
+
+
+def _call_if_stored(callback: Any, durable: bool) -> None:
+    if durable:
+        callback()

@@ -1,0 +1,265 @@
+"""One group as one of its voters sees it: who leads, and what becomes of requests while leaders come and go.
+
+A request waits here until this node has taken over. If its term ends before its round does, a read simply runs again. A
+write is an *orphan* until the next leader's entries show its fate: it is answered if its entry was decided, and runs
+again if that was lost. So a change of leader or ring causes no error.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from quorate.base.failure import WITH_CONFLICTS
+from quorate.base.keyspace import bucket_of_storage_key
+from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.consistent.groups.executor import Executor, Job, fail, lacking_majority
+from quorate.node.consistent.groups.handover import Copier, copy_targets
+from quorate.node.consistent.groups.key_writes import latest_record
+from quorate.node.consistent.groups.leader import Leader, Reply, Round, answer
+from quorate.node.consistent.lock_table import LockTable
+from quorate.replica.registers.messages import Drained
+from quorate.replica.registers.tail import Fate, Tail
+from quorate.values.registers.register_types import NO_BALLOT, Ballot
+from quorate.values.transactions.intents import Blocked
+
+log: Final = logging.getLogger(__name__)
+
+PREPARE_MS: Final = 100.0
+"""How often a takeover asks the voters that have not answered."""
+TAKEOVER_MS: Final = 5_000.0
+"""A takeover for which no request waits is given up after this long. The largest tail should have arrived by then."""
+_NO_ANSWER: Final = "no majority of the replicas has answered in time"
+_NOT_EVERYWHERE: Final = "conflicts is being changed, and not every replica has answered in time"
+_FATE_UNKNOWN: Final = "the leader of the key's replicas has changed during the write"
+
+
+class Group:
+    def __init__(
+        self,
+        node: NodeContext,
+        tail: Tail,
+        executor: Executor,
+        lock_table: LockTable,
+        resume: Callable[[Job], None],
+        on_drained: Callable[[tuple[int, ...]], None],
+    ) -> None:
+        self._node = node
+        self._executor = executor
+        self._lock_table = lock_table
+        self._resume = resume
+        self._on_drained = on_drained
+        self.tail = tail
+        self.leader: Leader | None = None
+        self._copier: Copier | None = None
+        self.parked: list[Job] = []
+        """The jobs that wait for the takeover, for room in the tail, or for a former group to drain."""
+        self._uncopied: list[tuple[Ballot, Reply]] = []
+        """Decided writes that must reach other replicas before they are answered (`handover`)."""
+        self._orphans: list[tuple[Ballot, Reply]] = []
+        self._draining_for: set[int] = set()
+        self.term_ms = self.heard_ms = node.ports.clock.monotonic_ms()
+        """When the term last changed, and when its leader last sent entries."""
+
+    # --- terms ---
+
+    def take_over(self) -> bool:
+        """Begin to lead, unless this node already does. Returns False if too few voters are connected."""
+        if self.leader is not None:
+            return True
+        node, promised, version = self._node, self.tail.promised, self._node.view.version
+        term = Ballot(version, promised.round + 1 if promised.ring_version == version else 1, node.ports.number)
+        leader = Leader(node, self.tail, term, self._on_progress)
+        if not leader.is_connected():
+            return False
+        is_moving = node.view.ring.transition is not None or bool(node.view.metadata.switching)
+        self._copier = Copier(node, leader, self._on_progress) if is_moving else None
+        leader.answers_early &= not is_moving  # A write must then reach the new replicas before its reply.
+        self.leader, self.term_ms = leader, node.ports.clock.monotonic_ms()
+        node.ports.count("group_takeovers")
+        if term.round > 1:  # Each new ring version begins a first round, which is no news.
+            log.info("taking the lead of the replicas %s", ", ".join(node.peers.names(list(self.tail.voters))))
+        self._prepare(leader)
+        return True
+
+    def _prepare(self, leader: Leader) -> None:
+        if leader.has_ended or leader.first:
+            return
+        ports = self._node.ports
+        if not self.parked and ports.clock.monotonic_ms() - self.term_ms > TAKEOVER_MS:
+            self.step_down()
+        else:
+            ports.scheduler.call_later(PREPARE_MS, lambda: self._prepare(leader))
+            leader.prepare()
+
+    def on_term(self, term: Ballot) -> None:
+        """Follow `term` if it is the highest so far."""
+        if term > self.tail.promised:
+            self._node.storage.tails.promise(self.tail, term)
+            self.term_ms = self.heard_ms = self._node.ports.clock.monotonic_ms()
+            self.step_down()
+
+    def step_down(self) -> None:
+        leader, self.leader = self.leader, None
+        if leader is None:
+            return
+        leader.has_ended = True
+        if leader.records or (leader.first and self.tail.stable < self.tail.last.step):
+            self._executor.use_new_actors()
+        held = [*self._uncopied, *leader.held()]
+        self._uncopied = []
+        self._node.load.in_flight -= len(held)
+        for ballot, reply in held:
+            reply.request.hold()
+            if reply.written and ballot != NO_BALLOT:
+                reply.request.begun = True
+                self._orphans.append((ballot, reply))
+            else:
+                self._run_again(reply)
+        self.unpark()
+
+    def abandon(self) -> None:
+        """End a group that the ring no longer has. Nobody can tell the fate of its orphans now."""
+        orphans, self._orphans = self._orphans, []
+        fail(self._node, [reply.request for _, reply in orphans], "unknown", _FATE_UNKNOWN)
+        self._node.storage.tails.abandon(self.tail)
+
+    def _run_again(self, reply: Reply) -> None:
+        node = self._node
+        reply.request.begun = False
+        node.ports.scheduler.call_soon(lambda: node.queues.resume(reply.key, [reply.request]))
+
+    def unpark(self, is_due: Callable[[Job], bool] = lambda job: True) -> None:
+        jobs = [job for job in self.parked if is_due(job)]
+        self.parked = [job for job in self.parked if not is_due(job)]
+        for job in jobs:
+            self._node.ports.scheduler.call_soon(lambda job=job: self._resume(job))  # type: ignore[misc]
+
+    def hurry(self, member: int) -> None:
+        """Help `member`, which waits for this group's entries to be applied or handed over."""
+        if self.take_over() and self.leader is not None:
+            self._draining_for.add(member)
+            self.leader.hurry(member)
+            self._on_progress()
+
+    # --- replies ---
+
+    def _on_progress(self) -> None:
+        leader, copier, node = self.leader, self._copier, self._node
+        if leader is None or not leader.first:
+            return
+        ended = leader.advance()
+        self.on_stable()
+        leader.raise_floor(self.tail.last.step if copier is None else copier.copied)
+        replies = [reply for one in ended for reply in self._answerable(one)]
+        if copier is not None:
+            replies += self._copied(copier)
+            copier.go_on()
+            self._report_if_drained(leader)
+        if self.parked and leader.has_room:
+            self.unpark(lambda job: not job.awaits_former_group)
+        if replies:
+            now_ms = node.ports.clock.monotonic_ms()
+            node.load.in_flight -= len(replies)
+            if ended:
+                node.load.on_answered(now_ms - ended[0].began_ms, now_ms, ())
+            self._answer_all(replies)
+
+    def _answerable(self, ended: Round) -> list[Reply]:
+        if self._copier is None:
+            return ended.replies
+        view, voters, ready = self._node.view, self.tail.voters, []
+        for reply in ended.replies:
+            if any(copy_targets(view, key, voters)[1] for key in reply.written):
+                self._uncopied.append((ended.last, reply))
+            else:
+                ready.append(reply)
+        if self._uncopied and self.leader is not None and self.tail.stable < ended.last.step:
+            self._node.ports.scheduler.call_soon(lambda: self.hurry(self._node.ports.number))
+        return ready
+
+    def _copied(self, copier: Copier) -> list[Reply]:
+        replies = [reply for ballot, reply in self._uncopied if ballot.step <= copier.copied]
+        self._uncopied = [one for one in self._uncopied if one[0].step > copier.copied]
+        for reply in replies:
+            if any(key in copier.given_up for key in reply.written):
+                fail(self._node, [reply.request], "unknown", _NOT_EVERYWHERE)
+        return replies
+
+    def _report_if_drained(self, leader: Leader) -> None:
+        node = self._node
+        if self._draining_for and self.tail.floor.step >= leader.first and not node.view.joint.reads_before:
+            members, self._draining_for = self._draining_for, set()
+            self._on_drained(self.tail.voters)
+            for member in sorted(members - {node.ports.number}):
+                node.peers.send(member, Drained(leader.term.ring_version, self.tail.voters))
+
+    def on_stable(self) -> None:
+        """Serve those who wait for entries to become stable. Call this before the floor rises."""
+        if self._node.storage.tails.readers:
+            self._node.storage.tails.wake_readers()
+        if not self._orphans:
+            return
+        view, orphans, self._orphans = self._node.view, self._orphans, []
+        for ballot, reply in orphans:
+            fate, bucket = self.tail.fate_of(ballot), view.bucket_of(reply.key)
+            if fate is Fate.OPEN and not reply.request.answered:
+                self._orphans.append((ballot, reply))
+            elif fate is Fate.LOST:
+                self._run_again(reply)
+            elif fate is Fate.DECIDED and bucket.serialised and not self._may_not_last(ballot, reply.key):
+                self._node.ports.scheduler.call_soon(lambda reply=reply: self._answer_all([reply]))  # type: ignore[misc]
+            else:
+                fail(self._node, [reply.request], "unknown", _FATE_UNKNOWN if bucket.serialised else WITH_CONFLICTS)
+
+    def _may_not_last(self, ballot: Ballot, key: bytes) -> bool:
+        """True if the write's bucket was replaced, perhaps before the write, or if it was made during a change of
+        `conflicts`, and so needs every replica. The change itself spreads the earlier writes."""
+        view = self._node.view
+        if view.bucket_epochs.is_retired(bucket_of_storage_key(key)):
+            return True
+        began = view.ring.transition.began if view.ring.transition is not None else view.version
+        return view.bucket_of(key).converting and ballot.ring_version >= began
+
+    def _answer_all(self, replies: list[Reply]) -> None:
+        """Answer every request, even if a callback raises."""
+        failure: Exception | None = None
+        for reply in replies:
+            try:
+                self._answer(reply.key, reply.request)
+            except Exception as error:
+                failure = error
+        if failure is not None:
+            raise failure
+
+    def _answer(self, key: bytes, one: WaitingRequest) -> None:
+        node, outcome = self._node, one.outcome
+        if not isinstance(outcome, Blocked):
+            answer(node, one)
+            return
+        register = latest_record(node.storage.registers, self.tail, self.leader, key).register
+        if register is not None and register.pending is not None and register.pending.intent == outcome.intent:
+            self._lock_table.block(key, one)
+        else:  # The intent was resolved during the round.
+            one.hold()
+            node.queues.resume(key, [one])
+
+    def expire(self, now_ms: float) -> bool:
+        """Fail the requests whose time is up. Returns True if others are still waiting."""
+        node, leader = self._node, self.leader
+        held = [*self._uncopied, *(() if leader is None else leader.held())]
+        for _, reply in held:
+            if reply.request.ends_ms < now_ms and not reply.request.answered:
+                fail(node, [reply.request], "unknown" if reply.written else "unavailable", _NO_ANSWER)
+        missing = [voter for voter in self.tail.voters if not node.peers.usable(voter)]
+        for job in self.parked:
+            late = [one for one in job.requests if one.ends_ms < now_ms]
+            fail(node, late, "unavailable", lacking_majority(node, missing) if missing else _NO_ANSWER)
+        self._orphans = [one for one in self._orphans if not one[1].request.answered]
+        self.on_stable()
+        is_waiting = bool(held or self._orphans or self.parked)
+        first = self.parked[0] if self.parked else None  # It asks a former group to drain again.
+        self.unpark(lambda job: job is first or all(one.answered for one in job.requests))
+        return is_waiting

@@ -1,0 +1,115 @@
+"""Moves keys from one group to another while a plan changes their replicas.
+
+In READ_OLD, the groups stay as they are, and the new replicas have no vote. The plan's bootstrap copies what is in
+storage. What passes through a tail meanwhile, the leader *copies* to a majority of the new replicas, before it replies
+and before it drops the entry. So an abort needs no step here.
+
+READ_NEW gives the keys to their new groups. A *former* group may still hold an undecided entry, which two successors
+could judge differently. So it takes over once more and *drains*: it decides, copies and drops all entries from earlier
+terms. The new groups wait for that before they serve those keys, and so does the end of the plan.
+
+While `conflicts` is being changed, the leader copies to all replicas, because a read may afterwards ask just one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.base.limits import BYTES_PER_MS_MIN, FAN_OUT_REQUESTS_MAX, REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.view import Placement
+from quorate.metadata.view import NodeView
+from quorate.net.waits import concurrently, pause, run
+from quorate.node.common.context import NodeContext
+from quorate.node.consistent.groups.leader import Leader
+from quorate.replica.streamer import RangeStreamer
+
+_RETRY_MS: Final = 50
+
+
+def former_voters(view: NodeView, placement: Placement) -> tuple[int, ...]:
+    """The group from which the current plan has taken this partition, or () if there is none to wait for."""
+    if not placement.sides or view.joint.reads_before or all(one in view.ring.stopped for one in placement.sides[0]):
+        return ()
+    return tuple(sorted(placement.sides[0]))
+
+
+def former_groups(view: NodeView) -> list[tuple[int, ...]]:
+    """The groups that must drain before the current plan ends."""
+    schemes = {one.scheme for one in [view.bucket(DEFAULTS), *view.named().values()] if one.serialised}
+    found = {former_voters(view, placement) for scheme in sorted(schemes) for placement in view.placements_of(scheme)}
+    return sorted(found - {()})
+
+
+def copy_targets(view: NodeView, key: bytes, voters: tuple[int, ...]) -> tuple[tuple[int, ...], int]:
+    """The members to which the group `voters` must copy its records of `key`, and how many of them must answer."""
+    bucket = view.bucket_of(key)
+    placement = bucket.placement_of(key)
+    if view.discards(key):
+        return (), 0
+    if bucket.converting:
+        return placement.all_replicas, len(placement.all_replicas)
+    if not placement.sides or tuple(sorted(placement.sides[1])) == voters:
+        return (), 0
+    living = tuple([member for member in placement.sides[1] if member not in view.ring.stopped])
+    return living, min(len(placement.sides[1]) // 2 + 1, len(living))
+
+
+class Copier:
+    """Copies the stable entries of one term, in order."""
+
+    def __init__(self, node: NodeContext, leader: Leader, on_progress: Callable[[], None]) -> None:
+        self._node = node
+        self._leader = leader
+        self._on_progress = on_progress
+        self._streamer = RangeStreamer(node.parts)
+        self._is_running = False
+        self.copied = 0
+        """The last entry that is copied."""
+        self.given_up: set[bytes] = set()
+        """The keys of a converting bucket that the last batch could not copy to every replica. A majority suffices to
+        drop their entries, so one full disk does not stop the whole group."""
+
+    def go_on(self) -> None:
+        tail = self._leader.tail
+        self.copied = max(self.copied, tail.floor.step)
+        if not self._is_running and self.copied < tail.stable:
+            self._is_running = True
+            run(self._copy_all(tail.records(self.copied, tail.stable), tail.stable), self._on_copied)
+
+    def _on_copied(self, last: int) -> None:
+        self.copied, self._is_running = last, False
+        self._node.ports.scheduler.call_soon(self._on_progress)
+
+    async def _copy_all(self, records: dict[bytes, bytes], last: int) -> int:
+        left, clock, given_up = list(records.items()), self._node.ports.clock, set()
+        ends_ms = clock.monotonic_ms() + REQUEST_TIMEOUT_DEFAULT_MS
+        while left and not self._leader.has_ended:
+            chunk, left = left[:FAN_OUT_REQUESTS_MAX], left[FAN_OUT_REQUESTS_MAX:]
+            done = await concurrently(self._copy(key, body) for key, body in chunk)
+            if not all(done):
+                left += [one for one, is_copied in zip(chunk, done, strict=True) if not is_copied]
+                if clock.monotonic_ms() > ends_ms:
+                    given_up.update([key for key, _ in left if self._may_give_up(key)])
+                    left = [one for one in left if one[0] not in given_up]
+                await pause(self._node.ports, _RETRY_MS)
+        self.given_up = given_up
+        return last
+
+    def _may_give_up(self, key: bytes) -> bool:
+        bucket = self._node.view.bucket_of(key)
+        return bucket.converting and not bucket.placement_of(key).sides
+
+    async def _copy(self, key: bytes, body: bytes) -> bool:
+        node = self._node
+        view, own = node.view, node.ports.number
+        members, needed = copy_targets(view, key, self._leader.tail.voters)
+        bucket, version = view.bucket_of(key), self._leader.term.ring_version
+        if own in members:
+            needed -= await self._streamer.store_here(key, body, bucket)
+        others = [member for member in members if member != own]
+        usable = [member for member in others if node.peers.usable(member)]
+        timeout_ms = REQUEST_TIMEOUT_DEFAULT_MS + len(body) // BYTES_PER_MS_MIN
+        asked = usable if len(usable) >= needed else others
+        return needed <= len(await self._streamer.send(asked, key, body, bucket, version, timeout_ms) if asked else ())

@@ -1,0 +1,81 @@
+"""Reads a key's latest record on a voter, and turns the requests that a leader has run on it into the next one."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from quorate.base.errors import CallerError, Overloaded
+from quorate.base.ranges import NUMBER_MAX
+from quorate.dynamo.requests import GetResult
+from quorate.dynamo.versions.record import Record
+from quorate.node.common.context import NodeContext
+from quorate.node.consistent.groups.leader import Leader
+from quorate.node.consistent.proposals import TOO_LARGE, OwnEvents, encoded, is_too_large
+from quorate.replica.pages.messages import PagesPush
+from quorate.replica.pages.store import PageStore
+from quorate.replica.registers.register_store import Held, RegisterStore
+from quorate.replica.registers.tail import Tail
+from quorate.values.pages.layout import is_paged
+from quorate.values.registers.register_types import NO_BALLOT, Ballot, Register
+from quorate.values.registers.register_values import RegisterValue
+from quorate.values.registers.registers import latest, pending_of
+
+
+def is_group_ballot(ballot: Ballot) -> bool:
+    """False for a record from a backup, an always-writable bucket, or release 0.10, whose proposers are actors."""
+    return 0 < ballot.proposer <= NUMBER_MAX
+
+
+def latest_record(registers: RegisterStore, tail: Tail, leader: Leader | None, key: bytes) -> Held:
+    """This voter's latest record of a key, which may be undecided. Raises `StorageError`."""
+    body = (None if leader is None else leader.records.get(key)) or tail.recent.get(key)
+    return registers.stored(key) if body is None else registers.unstored(key, body)
+
+
+class KeyWrite:
+    """A key on which requests run. Nothing is changed until the caller gives `body` to the leader."""
+
+    def __init__(self, key: bytes, held: Held, base: Record | None, value: RegisterValue, events: OwnEvents) -> None:
+        self.key = key
+        self.value = value
+        self.events = events
+        self.body = b""
+        self.changes_pending = False
+        """True if an intent or a commit record has changed."""
+        self.size_bytes = len(held.body)
+        self.found: GetResult | None = None
+        """In a program, the result of the last get, until the next put."""
+        self._held = held
+        self._register = Register({}, [])
+        self._base = base
+
+    @staticmethod
+    def base_of(pages: PageStore, key: bytes, held: Held) -> Record | None:
+        """The value of `held`. A record without a ballot may have concurrent values, of which the last one wins."""
+        if held.register is None or held.ballot != NO_BALLOT:
+            return held.register
+        return latest([held.register], partial(pages.synced, key))
+
+    def encode(self, node: NodeContext, ballot: Ballot, trace: int) -> bool:
+        """Build `body`, or return False if the record stays. Raises `CallerError`, `Overloaded`.
+
+        A record from before the group is written again even if it is unchanged, since it may never have been decided.
+        """
+        value, held = self.value, self._held
+        if value.record is None or not (value.changed or not is_group_ballot(held.ballot)):
+            return False
+        self.changes_pending = value.pending != pending_of(held.register)
+        if (self.changes_pending or trace) and node.storage.registers.frozen:
+            raise Overloaded("a transaction on this key waits for a backup to begin", 100)
+        self._register, body = encoded(node.view, self.key, self._base, value, value.record, ballot, trace)
+        if is_too_large(body, value):
+            raise CallerError(TOO_LARGE)
+        self.body = body
+        return True
+
+    def store(self, node: NodeContext) -> PagesPush | None:
+        """Store the new pages of a large collection, and return them for the followers. Raises `StorageError`."""
+        node.storage.registers.remember(self.key, self.body, self._register)
+        if is_paged(self._register) or self.value.pages.shown:
+            return node.storage.pages.commit(self.value.pages, self._register)
+        return None

@@ -1,0 +1,497 @@
+"""One term of a group's leader: it takes over, appends entries, replicates them, and releases the replies.
+
+*Takeover.* The leader collects promises for a new term, adopts the latest of the voters' tails, and appends an empty
+entry. Requests run as soon as it has the promises.
+
+*Rounds.* All writes of one iteration of the event loop form one entry. Their replies, and those of reads, are held
+until a majority has answered the next `Accept`. Only as many followers as that needs get it at once. The others get
+several entries together after `LAZY_MS`, or as soon as a round is late.
+
+*Early replies.* Of three voters, the leader and the follower that has forwarded a request are a majority. So the reply
+travels in the `Accept`, and the follower passes it on once it has stored the entry. That takes two messages in all. If
+the follower cannot accept, it repeats the request.
+
+*Checkpoints.* Every `CHECKPOINT_MS`, the voters apply the stable entries and sync their disks. The floor then rises.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from quorate.base.limits import MIB
+from quorate.dynamo.quorum.messages import ForwardReply
+from quorate.node.available.merging.put import Forwarder
+from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.replica.pages.messages import PagesPush
+from quorate.replica.registers.messages import REPLIES_MAX, Accept, Accepted, Entry, Prepare, Promise
+from quorate.replica.registers.tail import Tail, is_same_term, numbered
+from quorate.values.registers.register_types import NO_BALLOT, Ballot
+from quorate.values.requests import PutRequest
+
+LATE_MS: Final = 10.0
+LAZY_MS: Final = 40.0
+CHECKPOINT_MS: Final = 100.0
+RESEND_MS: Final = 100.0
+EAGER_MS: Final = 1_000.0
+"""For this long after a follower has sent a transaction, it gets each entry at once, as its next one reads them."""
+TAIL_BYTES_MAX: Final = 16 * MIB
+"""Requests wait while a tail is larger. With one more record, a whole tail still fits into one message."""
+LARGE_TAIL_BYTES: Final = 1 * MIB
+UNAPPLIED_KEYS_MAX: Final = 2_048
+"""Requests also wait while this many keys are not applied, because a voter applies them without a pause."""
+RESPONSIVE_MS: Final = 250.0
+"""A follower gets early replies for this long after it has accepted a message. Checkpoints renew that."""
+EARLY_BYTES_MAX: Final = 1 * MIB
+READ_ONLY_MS: Final = 1_000.0
+"""For this long after a follower has said that its disk is full, it is sent no new records."""
+
+
+class Reply:
+    """A request that has run, and whose `outcome` must wait for a round."""
+
+    def __init__(self, key: bytes, request: WaitingRequest, written: list[bytes]) -> None:
+        self.key = key
+        self.request = request
+        self.written = written
+        """The storage keys that the request has written."""
+        self.sender: Forwarder | None = None
+        """The node that has forwarded the request, if it can repeat it. It may then get an early reply."""
+
+
+def answer(node: NodeContext, one: WaitingRequest) -> None:
+    if not one.answered:  # It may have timed out during its round.
+        (node.load.measures.puts if isinstance(one.request, PutRequest) else node.load.measures.gets)["ok"] += 1
+        one.answer(one.outcome)
+
+
+class Round:
+    """The replies that wait for the `Accept` numbered `serial`, which ends with the entry `last`."""
+
+    def __init__(self, serial: int, last: Ballot, replies: list[Reply], began_ms: float) -> None:
+        self.serial = serial
+        self.last = last
+        self.replies = replies
+        self.began_ms = began_ms
+
+
+class _Follower:
+    """What the leader has sent to another voter, and what that has confirmed."""
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+        self.sent = self.sent_serial = self.sent_stable = self.sent_floor = 0
+        self.end = self.serial = self.synced = self.applied = 0
+        self.sent_ms = self.updated_ms = 0.0
+        """When it was last sent a message that it must answer, and any message."""
+        self.restarted_serial = 0
+        """Refusals of rounds below this one are outdated: the leader has since sent the missing entries."""
+        self.refusals = 0
+        self.wanted = 0
+        """The follower's readers wait until it learns that this entry is stable."""
+        self.eager_until_ms = self.read_only_until_ms = self.responsive_until_ms = 0.0
+        self.asked_to_sync = 0
+        self.replies: list[ForwardReply] = []
+        """The early replies for its next `Accept`."""
+
+
+class Leader:
+    def __init__(self, node: NodeContext, tail: Tail, term: Ballot, on_progress: Callable[[], None]) -> None:
+        """`on_progress` is called after the takeover, and whenever a round may have ended or the floor may rise."""
+        self._node = node
+        self._store = node.storage.tails
+        self._on_progress = on_progress
+        self.tail = tail
+        self.term = term
+        living = [voter for voter in tail.voters if voter not in node.view.ring.stopped]
+        self._followers = [_Follower(voter) for voter in living if voter != node.ports.number]
+        self.majority = min(len(tail.voters) // 2 + 1, len(living))
+        """After `quorate force`, the survivors count as a majority, so that they can hand over their tail."""
+        self._promises: dict[int, Promise] = {}
+        self.first = 0
+        """The number of this term's first entry; 0 during the takeover."""
+        self.has_ended = False
+        self.records: dict[bytes, bytes] = {}
+        """The records of the next entry."""
+        self._replies: list[Reply] = []
+        self._synced_replies: list[Reply] = []
+        self._rounds: deque[Round] = deque()
+        self._synced_rounds: deque[Round] = deque()
+        """Replies that need a sync wait apart, so that a slow disk delays no others."""
+        self._unsynced_keys: dict[bytes, int] = {}
+        """The keys whose latest record must be synced before anyone sees it, with the number of its entry."""
+        self._records_bytes = 0
+        self._needs_sync = self._has_transaction = self._is_open = False
+        self._origin = 0
+        self.answers_early = self.majority == 2
+        self._pushes: dict[int, list[PagesPush]] = {}
+        """For each entry, its new pages of large collections. They are sent ahead of it."""
+        self._serial = self._sync_up_to = self._synced_by_majority = self._own_sync = 0
+        self._checkpoint_ms = self._tick_ms = self._read_only_until_ms = 0.0
+
+    # --- takeover ---
+
+    def prepare(self) -> None:
+        """Ask the voters that have not promised yet. The own promise is stored first, so no term is used twice."""
+        node, tail = self._node, self.tail
+        if tail.promised < self.term:
+            self._store.promise(tail, self.term)
+        node.storage.commits.flush()
+        for follower in self._followers:
+            if follower.number not in self._promises and not node.storage.commits.failed:
+                node.peers.send(follower.number, Prepare(self.term.ring_version, tail.voters, self.term, tail.last))
+        self._take_over_if_possible()
+
+    def on_promise(self, member: int, promise: Promise) -> None:
+        if not self.first and any(follower.number == member for follower in self._followers):
+            self._promises[member] = promise
+            self._take_over_if_possible()
+
+    def _take_over_if_possible(self) -> None:
+        """A takeover needs a majority that has lost nothing, or else every voter."""
+        tail, promises = self.tail, self._promises
+        remembering = self._store.remembers(tail) + sum([promise.remembers for promise in promises.values()])
+        if self.first or self.has_ended or (remembering < self.majority and len(promises) < len(self._followers)):
+            return
+        latest = max(promises.values(), key=lambda promise: promise.last, default=None)
+        if latest is not None and latest.last > tail.last:
+            self._store.accept(tail, latest.previous, latest.entries)
+        for follower in self._followers:
+            promise = promises.get(follower.number)
+            if promise is not None:
+                follower.sent = promise.last.step if tail.has(promise.last) else 0
+            elif tail.size_bytes > LARGE_TAIL_BYTES:  # It probably has the tail. If not, it refuses, and gets it then.
+                follower.sent = tail.last.step
+        self.first, self._promises = tail.last.step + 1, {}
+        self._checkpoint_ms = self._node.ports.clock.monotonic_ms() + CHECKPOINT_MS
+        self._store.append(tail, Entry(numbered(self.term, self.first), {}, True))
+        self._sync_up_to = self.first
+        self._replicate(self._followers)
+
+    def is_connected(self) -> bool:
+        """True if this node is connected to enough voters to form a majority."""
+        peers = self._node.peers
+        return 1 + sum([peers.connected(follower.number) for follower in self._followers]) >= self.majority
+
+    # --- the next entry ---
+
+    @property
+    def ballot(self) -> Ballot:
+        """The ballot of the next entry."""
+        return numbered(self.term, self.tail.last.step + 1)
+
+    @property
+    def has_room(self) -> bool:
+        if not self.first or len(self.tail.recent) + len(self.records) >= UNAPPLIED_KEYS_MAX:
+            return False
+        return self.tail.size_bytes + self._records_bytes < TAIL_BYTES_MAX
+
+    def read_only_voters(self) -> list[int]:
+        """The followers with full disks, if the others are too few to accept a write."""
+        if not self._read_only_until_ms:
+            return []
+        now_ms, peers = self._node.ports.clock.monotonic_ms(), self._node.peers
+        full = [one.number for one in self._followers if one.read_only_until_ms > now_ms]
+        others = [one for one in self._followers if one.number not in full and peers.connected(one.number)]
+        return full if 1 + len(others) < self.majority else []
+
+    def write(self, key: bytes, body: bytes, push: PagesPush | None, needs_sync: bool, in_transaction: bool) -> None:
+        self.records[key] = body
+        self._records_bytes += len(body)
+        self._needs_sync |= needs_sync
+        self._has_transaction |= in_transaction
+        if push is not None:
+            self._pushes.setdefault(self.tail.last.step + 1, []).append(push)
+        self._seal_soon()  # Some writes have no reply to hold. They must not pile up.
+
+    def awaits_sync(self, key: bytes) -> bool:
+        """True if a reply that depends on `key` must wait for a sync."""
+        return self._synced_by_majority < max(self.first, self._unsynced_keys.get(key, 0))
+
+    def hold(self, reply: Reply, synced: bool, origin: int) -> None:
+        """Hold a reply until the next round ends. With `synced`, a majority must also sync all entries so far.
+
+        `origin` is the member that has forwarded the request, or 0. It gets the entry first.
+        """
+        if synced:
+            self._synced_replies.append(reply)
+            for key in reply.written:
+                self._unsynced_keys[key] = self.tail.last.step + 1
+        else:
+            self._replies.append(reply)
+        self._origin = origin or self._origin
+        self._seal_soon()
+
+    def _seal_soon(self) -> None:
+        if not self._is_open:
+            self._is_open = True
+            self._node.ports.scheduler.call_soon(self._seal)
+
+    def held(self) -> list[tuple[Ballot, Reply]]:
+        """All replies that wait, each with the last entry of its round, or `NO_BALLOT` if that has not begun."""
+        rounds = [*self._rounds, *self._synced_rounds]
+        found = [(one.last, reply) for one in rounds for reply in one.replies]
+        return found + [(NO_BALLOT, reply) for reply in [*self._replies, *self._synced_replies]]
+
+    def keep_current(self, member: int) -> None:
+        for follower in self._followers:
+            if follower.number == member:
+                follower.eager_until_ms = self._node.ports.clock.monotonic_ms() + EAGER_MS
+
+    def update(self, member: int) -> None:
+        """Send `member` the entries that it lacks now, because it is about to read them."""
+        for follower in self._followers:
+            if follower.number == member and self.first and follower.sent < self.tail.last.step:
+                self._send(follower, False, False, wants_answer=False)
+
+    def _seal(self) -> None:
+        """Close the next entry, and begin its round."""
+        if self.has_ended:
+            return
+        tail, now_ms = self.tail, self._node.ports.clock.monotonic_ms()
+        if self.records:
+            if not tail.entries:
+                self._checkpoint_ms = now_ms + CHECKPOINT_MS
+            self._store.append(tail, Entry(self.ballot, self.records, self._needs_sync, self._has_transaction))
+        if self.answers_early:
+            self._answer_early(now_ms)
+        needs_round = bool(self._replies or self._synced_replies)
+        if self._replies:
+            self._rounds.append(Round(self._serial + 1, tail.last, self._replies, now_ms))
+        if self._synced_replies:
+            self._sync_up_to = tail.last.step
+            self._synced_rounds.append(Round(self._serial + 1, tail.last, self._synced_replies, now_ms))
+        written, registers = self.records, self._node.storage.registers
+        self.records, self._replies, self._synced_replies, self._records_bytes = {}, [], [], 0
+        self._needs_sync = self._has_transaction = self._is_open = False
+        self._replicate(self._fastest() if needs_round else [])
+        for key in written if registers.watched else ():
+            if key in registers.watched:
+                registers.on_watched(key)
+
+    def _answer_early(self, now_ms: float) -> None:
+        """Move replies from the next round into the `Accept`s of the followers that wait for them."""
+        load, size_bytes = self._node.load, 0
+        for follower in self._followers:
+            if follower.refusals or not follower.read_only_until_ms < now_ms < follower.responsive_until_ms:
+                continue
+            others: list[Reply] = []
+            for reply in self._replies:
+                one, sender = reply.request, reply.sender
+                if sender is None or sender.member != follower.number or one.answered:
+                    others.append(reply)
+                    continue
+                early = ForwardReply(sender.number, one.outcome)
+                size_bytes += early.weigh()
+                if size_bytes > EARLY_BYTES_MAX or len(follower.replies) == REPLIES_MAX:
+                    others.append(reply)
+                    continue
+                follower.replies.append(early)
+                sender.has_result = True
+                load.in_flight -= 1
+                answer(self._node, one)
+            self._replies = others
+
+    def _fastest(self) -> list[_Follower]:
+        """The followers that complete a majority soonest."""
+        peers, origin, self._origin = self._node.peers, self._origin, 0
+        now_ms = self._node.ports.clock.monotonic_ms()
+
+        def rank(one: _Follower) -> tuple[bool, bool, int]:
+            return peers.usable(one.number) and one.read_only_until_ms < now_ms, one.number == origin, one.serial
+
+        return sorted(self._followers, key=rank, reverse=True)[: self.majority - 1]
+
+    # --- replication ---
+
+    def _replicate(self, voting: list[_Follower]) -> None:
+        """Begin a round with the followers in `voting`. Entries are stored here before they are sent."""
+        self._serial += 1
+        syncs = self._synced_by_majority < self._sync_up_to
+        if syncs and self._own_sync < self._sync_up_to:
+            self._sync_here()
+        self._node.storage.commits.flush()
+        if self.has_ended or self._node.storage.commits.failed:
+            return
+        now_ms = self._node.ports.clock.monotonic_ms()
+        for follower in self._followers:
+            if follower in voting:
+                self._send(follower, syncs, False)
+            elif follower.replies or (follower.eager_until_ms > now_ms and follower.sent < self.tail.last.step):
+                self._send(follower, False, False, wants_answer=False)
+        self._tick_within(LATE_MS if voting else LAZY_MS)
+        if self.majority == 1 or self.first == self.tail.last.step:
+            self._on_progress()
+
+    def _sync_here(self) -> None:
+        self._own_sync = self.tail.last.step
+        self._store.sync(self.tail, self._on_progress)
+
+    def _send(self, follower: _Follower, syncs: bool, applies: bool, wants_answer: bool = True) -> None:
+        node, tail = self._node, self.tail
+        replies, follower.replies = tuple(follower.replies), []
+        now_ms = node.ports.clock.monotonic_ms()
+        if follower.refusals > 1 and now_ms < follower.sent_ms + min(LATE_MS * follower.refusals, RESEND_MS):
+            return  # The follower is probably fetching pages, so more entries would only be refused too.
+        if not node.peers.connected(follower.number):
+            return
+        after = max(follower.sent, tail.floor.step)
+        entries = tail.after(after)
+        if follower.read_only_until_ms > now_ms:
+            entries = entries[: max(0, self.first - after)]
+        syncs = applies or (syncs and follower.asked_to_sync < self._sync_up_to)
+        for entry in entries if self._pushes else ():
+            for push in self._pushes.get(entry.ballot.step, ()):
+                node.peers.send(follower.number, push)
+        message = Accept(
+            self.term.ring_version,
+            tail.voters,
+            self.term,
+            self._serial,
+            tail.ballot_at(after),
+            entries,
+            tail.floor,
+            tail.stable,
+            syncs,
+            applies,
+            tail.term_ends if after == tail.floor.step else (),
+            replies,
+            wants_answer,
+        )
+        if node.peers.send(follower.number, message):
+            follower.sent, follower.updated_ms = after + len(entries), now_ms
+            if wants_answer:
+                follower.sent_serial, follower.sent_ms = self._serial, now_ms
+            follower.asked_to_sync = follower.sent if syncs else follower.asked_to_sync
+            follower.sent_stable, follower.sent_floor = tail.stable, tail.floor.step
+
+    def on_accepted(self, member: int, message: Accepted) -> None:
+        for follower in self._followers:
+            if follower.number != member or not self.first:
+                continue
+            if not message.is_refusal:
+                follower.serial, follower.end = (
+                    max(follower.serial, message.serial),
+                    max(follower.end, message.last.step),
+                )
+                follower.synced = max(follower.synced, message.synced)
+                follower.applied, follower.refusals = max(follower.applied, message.applied), 0
+                follower.responsive_until_ms = self._node.ports.clock.monotonic_ms() + RESPONSIVE_MS
+                if message.is_read_only:
+                    self._note_read_only(follower)
+                self._on_progress()
+            elif message.serial >= follower.restarted_serial:
+                follower.sent = message.last.step if self.tail.has(message.last) else 0
+                self._serial = follower.restarted_serial = self._serial + 1
+                follower.refusals, follower.asked_to_sync = follower.refusals + 1, 0
+                self._send(follower, self._synced_by_majority < self._sync_up_to, False)
+
+    def _note_read_only(self, follower: _Follower) -> None:
+        now_ms = self._node.ports.clock.monotonic_ms()
+        if follower.read_only_until_ms < now_ms:
+            self._read_only_until_ms = follower.read_only_until_ms = now_ms + READ_ONLY_MS
+        follower.sent, follower.asked_to_sync = follower.end, 0
+
+    def hurry(self, member: int) -> None:
+        """Make all entries stable as soon as possible, because readers on `member` wait for them."""
+        tail = self.tail
+        if not self.first:
+            return
+        asking = [follower for follower in self._followers if follower.number == member]
+        for follower in asking:
+            follower.wanted = tail.last.step
+        if any(entry.needs_sync for entry in tail.after(tail.stable)) and self._sync_up_to < tail.last.step:
+            self._sync_up_to = tail.last.step
+            self._replicate([*asking, *self._fastest()])
+        elif asking:
+            self._send(asking[0], False, False)
+        elif tail.stable < tail.last.step and not self._rounds:  # Early replies leave their entries unconfirmed.
+            self._replicate(self._fastest())
+
+    def _reached(self, own: int, numbers: list[int]) -> int:
+        """The highest number that a majority has reached."""
+        numbers.append(own)
+        numbers.sort()
+        return numbers[-self.majority]
+
+    def advance(self) -> list[Round]:
+        """Raise `stable` as far as the answers allow, and return the rounds that have ended."""
+        tail, followers = self.tail, self._followers
+        own = tail.synced.step if is_same_term(tail.synced, self.term) else 0
+        synced = self._synced_by_majority = self._reached(own, [one.synced for one in followers])
+        decided = self._reached(tail.last.step, [one.end for one in followers])
+        while tail.stable < decided and (tail.stable < synced or not tail.entry(tail.stable + 1).needs_sync):
+            tail.stable += 1
+        for follower in followers:
+            if follower.sent_stable < follower.wanted <= tail.stable:
+                self._send(follower, False, False)
+        serial, ended = self._reached(self._serial, [one.serial for one in followers]), []
+        for rounds, reached in ((self._rounds, decided), (self._synced_rounds, min(decided, synced))):
+            while rounds and rounds[0].serial <= serial and rounds[0].last.step <= reached:
+                ended.append(rounds.popleft())
+        return ended
+
+    # --- checkpoints and timers ---
+
+    def raise_floor(self, limit: int) -> None:
+        """Drop the entries up to `limit` that a majority has applied and synced."""
+        tail = self.tail
+        floor = min(limit, tail.stable, self._reached(tail.synced_applied, [one.applied for one in self._followers]))
+        if floor > tail.floor.step:
+            for follower in self._followers:
+                if follower.sent < floor:  # It would have to skip these entries.
+                    self._send(follower, False, False)
+            self._store.raise_floor(tail, tail.ballot_at(floor))
+            self._pushes = {number: pushes for number, pushes in self._pushes.items() if number > floor}
+            self._tick_within(LATE_MS)
+
+    def checkpoint(self) -> None:
+        self._checkpoint_ms = self._node.ports.clock.monotonic_ms() + CHECKPOINT_MS
+        self._serial += 1
+        synced = self._synced_by_majority
+        self._unsynced_keys = {key: number for key, number in self._unsynced_keys.items() if number > synced}
+        for follower in self._followers:
+            self._send(follower, True, True)
+        self._store.apply(self.tail, self.tail.stable)
+        self._sync_here()
+
+    def _tick_within(self, delay_ms: float) -> None:
+        ports = self._node.ports
+        due_ms = ports.clock.monotonic_ms() + delay_ms
+        if not self._tick_ms or due_ms < self._tick_ms:
+            self._tick_ms = due_ms
+            ports.scheduler.call_later(delay_ms, lambda: self._tick(due_ms))
+
+    def _tick(self, due_ms: float) -> None:
+        """Bring the lazy followers up to date, repeat what may have been lost, and begin a checkpoint if one is due."""
+        if self.has_ended or due_ms != self._tick_ms or self._node.storage.commits.failed:
+            return
+        tail, peers, now_ms = self.tail, self._node.peers, self._node.ports.clock.monotonic_ms()
+        self._tick_ms = 0.0
+        is_large = 4 * tail.size_bytes > TAIL_BYTES_MAX or 2 * len(tail.recent) > UNAPPLIED_KEYS_MAX
+        if tail.entries and (now_ms >= self._checkpoint_ms or (is_large and self._own_sync <= tail.synced.step)):
+            self.checkpoint()
+        waiting = [rounds for rounds in (self._rounds, self._synced_rounds) if rounds]
+        is_late = any(now_ms - rounds[0].began_ms >= LATE_MS for rounds in waiting)
+        serial, is_waiting = max([rounds[-1].serial for rounds in waiting], default=0), False
+        for one in self._followers:
+            lacks_entries = one.sent < tail.last.step and one.read_only_until_ms < now_ms
+            is_behind = lacks_entries and (is_late or now_ms - one.updated_ms >= LAZY_MS)
+            is_behind |= one.sent_floor < tail.floor.step and not tail.entries
+            owes_answer = one.serial < one.sent_serial
+            if (owes_answer or is_late) and now_ms - one.sent_ms >= RESEND_MS + peers.patience_ms([one.number]):
+                is_behind, one.asked_to_sync = True, 0
+            syncs = is_late and max(self._synced_by_majority, one.asked_to_sync) < self._sync_up_to
+            if is_behind or (is_late and one.sent_serial < serial) or (syncs and one.read_only_until_ms < now_ms):
+                self._send(one, syncs, False)
+            is_waiting |= (is_behind or owes_answer) and peers.usable(one.number)
+            if lacks_entries and not is_behind:
+                self._tick_within(max(LATE_MS, one.updated_ms + LAZY_MS - now_ms))
+        if waiting or is_large:
+            self._tick_within(LATE_MS)
+        elif tail.entries:
+            self._tick_within(max(LATE_MS, self._checkpoint_ms - now_ms))
+        elif is_waiting:
+            self._tick_within(RESEND_MS)

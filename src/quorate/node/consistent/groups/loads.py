@@ -1,0 +1,139 @@
+"""Makes sure that a leader has a key's latest record before it runs a request.
+
+The latest record is in the tail, or else in the storage of a majority. The leader's own storage may lack it: the node
+was down, is a new replica, or has lost writes. So the leader first *loads* each key: it reads a majority, and stores
+the newest copy. That costs a round trip, and is unnecessary in a *complete* partition, one that anti-entropy has
+compared with a majority since the node last may have missed something.
+
+This knowledge is kept only in memory, and only for one ring version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from quorate.base.errors import PeerError, StorageError
+from quorate.dynamo.gossip.answers import Answers, answers_until
+from quorate.dynamo.quorum.replica import is_current
+from quorate.net.messages import Status
+from quorate.net.waits import concurrently, run
+from quorate.node.common.context import NodeContext
+from quorate.replica.registers.messages import LoadAsk, LoadReply
+from quorate.storage.commit_queue import no_waiter
+
+LOADED_KEYS_MAX: Final = 65_536
+_COMPARE_INTERVAL_MS: Final = 1_000.0
+_HEDGE_MS: Final = 10.0
+
+
+class Loads:
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._registers = node.storage.registers
+        self.epoch = 0
+        """Counts the calls of `forget`. A load or comparison counts only if it began and ended in one epoch."""
+        self._loaded: set[bytes] = set()
+        self._compared: dict[tuple[int, int], set[int]] = {}
+        """(scheme, partition) → the other voters whose records this node has fetched."""
+        self._complete: set[tuple[int, int]] = set()
+        self.emptied: dict[int, bool] = {}
+        """True for the peers that have lost their disks. A comparison with them proves nothing."""
+        self._woken_ms = -_COMPARE_INTERVAL_MS
+        dispatch = node.peers.dispatch
+        dispatch.register({LoadAsk: self._on_ask, LoadReply: dispatch.on_reply})
+
+    def forget(self) -> None:
+        """Stop relying on this node's storage, because it may have missed a decided write."""
+        self.epoch += 1
+        self._loaded, self._compared, self._complete = set(), {}, set()
+
+    def on_compared(self, epoch: int, peer: int, partition: int, scheme: int) -> None:
+        """Note that this node has all records of a partition that `peer` had when a comparison began in `epoch`."""
+        view = self._node.view
+        voters = view.placements_of(scheme)[partition].read_replicas
+        if epoch == self.epoch and view.has_registers and peer in voters and not self.emptied.get(peer):
+            peers = self._compared.setdefault((scheme, partition), set())
+            peers.add(peer)
+            if len(peers) >= len(voters) // 2:
+                self._complete.add((scheme, partition))
+
+    def is_complete(self, key: bytes, scheme: int) -> bool:
+        return (scheme, key[0] << 8 | key[1]) in self._complete and not self._registers.abstains(key)
+
+    def is_loaded(self, key: bytes) -> bool:
+        return key in self._loaded
+
+    def load(self, keys: list[bytes], timeout_ms: int, then: Callable[[list[int]], None]) -> None:
+        """Load `keys`, and call `then` with the members whose answers are missing; none if it may be repeated."""
+
+        async def load_all() -> list[int]:
+            missing = await concurrently(self._load(key, timeout_ms) for key in keys)
+            return sorted({member for members in missing for member in members})
+
+        node, now_ms = self._node, self._node.ports.clock.monotonic_ms()
+        is_incomplete = not self.is_complete(keys[0], node.view.bucket_of(keys[0]).scheme)
+        if is_incomplete and now_ms - self._woken_ms >= _COMPARE_INTERVAL_MS:
+            self._woken_ms = now_ms
+            node.bootstrap.wake()
+        node.ports.count("group_loads", len(keys))
+        run(load_all(), then)
+
+    async def _load(self, key: bytes, timeout_ms: int) -> list[int]:
+        node, epoch, version = self._node, self.epoch, self._node.view.version
+        placement, own = node.view.placement_of(key), node.ports.number
+        needed = len(placement.read_replicas) // 2 + self._registers.abstains(key)
+        try:
+            digest = self._registers.stored(key).digest
+        except StorageError:
+            return [own]
+        ask = partial(_ask, timeout_ms, version, key, digest)
+        members = node.peers.nearest_first(placement.other_read_replicas, 0)
+        hedge_ms = _HEDGE_MS if needed == 1 else 0
+        is_enough: Callable[[Answers], bool] = lambda found: len(_bodies(found)) >= needed  # noqa: E731
+        found: Answers = {}
+        if needed:
+            found = await answers_until(node.ports, node.peers, members, ask, timeout_ms, is_enough, hedge_ms)
+        bodies = _bodies(found)
+        if len(bodies) < needed:
+            return [member for member in placement.read_replicas if member != own and member not in bodies] or [own]
+        for member, body in bodies.items():
+            if body and not await self._store(member, key, body, epoch):
+                return [member]
+        if epoch == self.epoch:
+            if len(self._loaded) >= LOADED_KEYS_MAX:
+                self._loaded.clear()
+            self._loaded.add(key)
+        return []
+
+    async def _store(self, member: int, key: bytes, body: bytes, epoch: int) -> bool:
+        if not await self._node.storage.pages.fetched(member, key, body):
+            return False
+        try:
+            if epoch == self.epoch:
+                self._registers.learn(key, body, False, no_waiter, None)
+        except (StorageError, PeerError):
+            return False
+        return True
+
+    def _on_ask(self, member: int, message: LoadAsk, age_ms: float) -> None:
+        node = self._node
+        if not is_current(node.parts, member, message, age_ms, LoadReply):
+            return
+        reply = LoadReply(message.id, Status.NOT_READY)
+        try:
+            if node.view.serves and not node.read_only_mode.broken and not self._registers.abstains(message.key):
+                held = self._registers.held(message.key)
+                reply = LoadReply(message.id, Status.OK, b"" if held.digest == message.digest else held.body)
+        except StorageError:
+            reply = LoadReply(message.id, Status.DAMAGED)
+        node.peers.send(member, reply)
+
+
+def _ask(timeout_ms: int, version: int, key: bytes, digest: int, number: int) -> LoadAsk:
+    return LoadAsk(number, timeout_ms, version, key, digest)
+
+
+def _bodies(found: Answers) -> dict[int, bytes]:
+    return {member: reply.body for member, reply in found.items() if reply.status == Status.OK}

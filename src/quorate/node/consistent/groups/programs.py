@@ -1,0 +1,148 @@
+"""Runs a whole command, `MULTI` or script at the leader of its keys' group.
+
+The client's node sends it as a *program*: a put of its first key, whose step `RUN` carries bytes that only the front
+end understands. So it is forwarded and repeated like any write, and that key's completion record keeps its reply.
+
+A program works on the latest records without a pause, so it cannot lose a race. If it needs anything else, such as a
+key of another group, the leader *declines*: it changes nothing, and the client's node runs an optimistic transaction
+(`data.transactions`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.base.errors import Overloaded, StorageError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import key_hash
+from quorate.base.limits import (
+    ONE_ROUND_KEYS_MAX,
+    ONE_ROUND_RECORDS_BYTES_MAX,
+    ONE_ROUND_WRITES_BYTES_MAX,
+    PROGRAM_REPLY_BYTES_MAX,
+)
+from quorate.dynamo.requests import GetResult, PutResult
+from quorate.dynamo.versions.record import Dot, Record
+from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
+from quorate.node.consistent.groups.key_writes import KeyWrite
+from quorate.values.elements.changes import adopts, is_long
+from quorate.values.intent_types import KeyName
+from quorate.values.pages.page_set import PageSet
+from quorate.values.plain.results import got
+from quorate.values.requests import Delivery, PutRequest
+
+_DECLINED: Final = Failure("unavailable", "the transaction runs again on the client's node")
+
+
+class GroupKeys:
+    """The keys as one run of a program sees them. Implements `values.transactions.protocol.LeaderKeys`.
+
+    It is also the run's clock, which stands still.
+    """
+
+    def __init__(self, now_ms: int, begin: Callable[[KeyName, GroupKeys], KeyWrite | None]) -> None:
+        """`begin` opens a key, or returns None if the leader cannot use it now."""
+        self._now_ms = now_ms
+        self._begin = begin
+        self._keys: dict[KeyName, KeyWrite] = {}
+        self._undo: list[tuple[KeyWrite, Record | None, Dot | None]] = []
+        self._records_bytes = self._values_bytes = 0
+        self.first: KeyWrite | None = None
+        """The key that the program was sent to, which keeps its reply. The program itself may not use it."""
+        self.is_declined = False
+        self.unloaded: list[bytes] = []
+        """The storage keys whose records may be outdated here (`loads`). The run goes on, to find all of them."""
+        self.is_held = False
+        """True if the run was declined because another transaction holds a key."""
+
+    def wall_ms(self) -> int:
+        return self._now_ms
+
+    def monotonic_ms(self) -> float:
+        return 0.0
+
+    def conclude(
+        self, request: PutRequest, delivery: Delivery, reply: bytes | None
+    ) -> tuple[PutResult, list[KeyWrite]]:
+        """End the run, whose result was `reply`. Returns the result of its put, and the keys that this depends on."""
+        first = self.first
+        assert first is not None
+        writes = [first, *[write for write in self._keys.values() if write is not first]]
+        changed = [name for name, write in self._keys.items() if write.value.dot is not None]
+        result = PutResult(EMPTY_CONTEXT, 0, (reply,))
+        if changed or delivery.attempt:  # The reply may be the only copy of a popped element, so it must be kept.
+            fits = len(reply or b"") <= PROGRAM_REPLY_BYTES_MAX and first.value.can_complete(result)
+        else:
+            fits = len(reply or b"") <= ONE_ROUND_WRITES_BYTES_MAX
+        if reply is None or self.is_declined or self.unloaded or not fits:
+            result = PutResult(EMPTY_CONTEXT, 0, (), False)
+        elif changed and first.value.record is None:
+            # An absent key needs a tombstone to keep the reply, which would abort a WATCH of it. So name another key.
+            result = PutResult(EMPTY_CONTEXT, 0, changed[0], False)
+        if not result.done:
+            self.roll_back(0)
+            writes = [first]
+        if delivery.attempt or (changed and result.done):
+            first.value.complete(delivery, request, result)
+        for write in writes:
+            write.value.pages.shown = []  # No reader has seen the trees between two puts.
+        return result, writes
+
+    def get(self, name: KeyName) -> GetResult | Failure:
+        write = self._open(name)
+        if write is None:
+            return _DECLINED
+        if write.found is None:
+            write.found = got(write.value.record, key_hash(write.key), self._now_ms)
+        return write.found
+
+    def put(self, request: PutRequest) -> GetResult | PutResult | Failure:
+        write = self._open((request.bucket, request.key))
+        self._values_bytes += len(request.value)
+        for change in request.changes:
+            self._values_bytes += len(change.name) + (len(change.value) if isinstance(change.value, bytes) else 0)
+        is_large = self._values_bytes > ONE_ROUND_WRITES_BYTES_MAX or is_long(request.changes)
+        if write is None or is_large or adopts(request.changes):
+            return self._decline()
+        value = write.value
+        self._undo.append((write, value.record, value.dot))
+        write.found = None
+        try:
+            return value.apply(request)
+        except (StorageError, Overloaded):  # The run lacks a page, or an actor.
+            return self._decline()
+
+    def pages(self, name: KeyName) -> PageSet:
+        return self._keys[name].value.pages
+
+    def savepoint(self) -> int:
+        return len(self._undo)
+
+    def roll_back(self, savepoint: int) -> None:
+        while len(self._undo) > savepoint:
+            write, record, dot = self._undo.pop()
+            write.value.record, write.value.dot, write.found = record, dot, None
+
+    def _open(self, name: KeyName) -> KeyWrite | None:
+        if self.is_declined:
+            return None
+        write = self._keys.get(name)
+        if write is not None:
+            return write
+        try:
+            write = self._begin(name, self)
+            if write is not None:
+                write.value.delete_if_expired()
+        except (StorageError, Overloaded):
+            write = None
+        self._records_bytes += 0 if write is None else write.size_bytes
+        if write is None or len(self._keys) == ONE_ROUND_KEYS_MAX or self._records_bytes > ONE_ROUND_RECORDS_BYTES_MAX:
+            self._decline()
+            return None
+        self._keys[name] = write
+        return write
+
+    def _decline(self) -> Failure:
+        self.is_declined = True
+        return _DECLINED

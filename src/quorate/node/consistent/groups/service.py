@@ -1,0 +1,472 @@
+"""The groups of one node: finds a key's group and its leader, hands it the requests, and routes the groups' messages.
+
+Leaders are chosen on demand, so an idle group costs nothing. A voter follows the leader of the highest term that it
+knows. It takes over when a request or a reader needs a leader, and that one cannot be reached or has refused.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from quorate.base.errors import PeerError, StorageError
+from quorate.base.failure import INTERNAL_ERROR, WITH_CONFLICTS
+from quorate.base.feature_level import GROUPS_LEVEL
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.schemes import is_copied
+from quorate.dynamo.ring.view import Placement
+from quorate.node.common.buckets.live_buckets import RETIRED, LiveBuckets
+from quorate.node.common.context import NodeContext
+from quorate.node.consistent.groups.executor import Executor, Job, fail, lacking_majority
+from quorate.node.consistent.groups.follower import Follower, check_term
+from quorate.node.consistent.groups.group import Group
+from quorate.node.consistent.groups.handover import copy_targets, former_groups, former_voters
+from quorate.node.consistent.groups.key_writes import latest_record
+from quorate.node.consistent.groups.leader import Leader
+from quorate.node.consistent.groups.loads import Loads
+from quorate.node.consistent.lock_table import LockTable
+from quorate.replica.registers.messages import Accept, Accepted, Drained, GroupMessage, Hurry, Prepare, Promise
+from quorate.replica.registers.register_store import Held
+from quorate.replica.registers.tail import Tail
+from quorate.values.registers.register_types import NO_BALLOT
+from quorate.values.requests import PutRequest
+
+LOOK_MS: Final = 50.0
+SILENT_MS: Final = 300.0
+"""A voter with entries asks for a leader if it has heard from none for this long."""
+HAND_BACK_MS: Final = 5_000.0
+"""A group's first voter takes the lead back from another after this long, so that leaders stay spread evenly."""
+_NEEDS_ALL: Final = "conflicts is being changed, so every replica is needed, and cannot be reached: "
+
+
+def in_leader_order(voters: tuple[int, ...]) -> tuple[int, ...]:
+    """The order in which the voters lead. It depends only on the group, and gives neighbouring groups other leaders."""
+    first = sum(voters) % len(voters)
+    return voters[first:] + voters[:first]
+
+
+class Groups:
+    def __init__(self, node: NodeContext, live_buckets: LiveBuckets, lock_table: LockTable) -> None:
+        self._node = node
+        self._view = node.view
+        self._store = node.storage.tails
+        self._live_buckets = live_buckets
+        self._lock_table = lock_table
+        self.loads = Loads(node)
+        self.executor = Executor(node, live_buckets, lock_table, self.loads, self._serves, self.serve)
+        self._follower = Follower(node)
+        self.groups: dict[tuple[int, ...], Group] = {}
+        self._voters: dict[Placement, tuple[int, ...]] = {}
+        self._version = node.view.version
+        self._drained: set[tuple[int, ...]] = set()
+        """The former groups that are known to have drained under this ring (`handover`)."""
+        self._hurried_ms: dict[tuple[int, ...], float] = {}
+        self._is_looking = False
+        self._store.on_awaited = self._on_awaited
+        self._store.on_gap = self.loads.forget
+        self._store.on_forgot = self.start
+        self._store.on_applied = self._send_to_regions
+        handlers: dict[type, Callable[[int, Any, Group, float], None]] = {
+            Prepare: self._on_prepare,
+            Promise: self._on_promise,
+            Accept: self._on_accept,
+            Accepted: self._on_accepted,
+            Hurry: self._on_hurry,
+        }
+        node.peers.dispatch.register({kind: partial(self._receive, one) for kind, one in handlers.items()})
+        node.peers.dispatch.register({Drained: self._on_drained_message})
+
+    # --- finding groups and leaders ---
+
+    def voters_of(self, placement: Placement) -> tuple[int, ...]:
+        if self._version != self._view.version:
+            self.on_ring()
+        voters = self._voters.get(placement)
+        if voters is None:
+            voters = self._voters[placement] = tuple(sorted(placement.read_replicas))
+        return voters
+
+    def _group(self, voters: tuple[int, ...]) -> Group:
+        group = self.groups.get(voters)
+        if group is None:
+            tail = self._store.of(voters)
+            group = Group(self._node, tail, self.executor, self._lock_table, self.serve, self._on_drained)
+            self.groups[voters] = group
+        return group
+
+    def takes_part(self) -> bool:
+        """True if this node serves, and has forgotten no vote under its present ring."""
+        node = self._node
+        return node.view.serves and not node.read_only_mode.broken and not node.storage.registers.has_forgotten()
+
+    def known_leader(self, voters: tuple[int, ...]) -> int:
+        """The leader that this node follows, which may be itself. 0 if it knows none, or cannot reach that one."""
+        tail = self._store.tails.get(voters)
+        if tail is None or tail.promised.ring_version <= self._store.forgot:
+            return 0
+        leader = tail.promised.proposer
+        return leader if leader in voters and self._node.peers.usable(leader) else 0
+
+    def route(self, voters: tuple[int, ...]) -> list[int]:
+        """The voters to which this node's own requests go, in order.
+
+        If the leader is out of reach, another voter comes first, as only the link to the leader may have failed.
+        """
+        node, own = self._node, self._node.ports.number
+        usable = [voter for voter in in_leader_order(voters) if node.peers.usable(voter)]
+        tail, leader = self._store.tails.get(voters), self.known_leader(voters)
+        if leader:
+            usable.sort(key=lambda voter: voter != leader)
+        elif tail is not None and tail.promised.proposer:
+            usable.sort(key=lambda voter: voter == own)
+        return usable if self.takes_part() else [voter for voter in usable if voter != own]
+
+    def leads(self, placement: Placement, key: bytes, is_forwarded: bool) -> bool:
+        """True if this node should run a request of `key` itself. It takes over if necessary."""
+        voters = self.voters_of(placement)
+        if not placement.coordinates or not self.takes_part():
+            return False
+        group, own = self._group(voters), self._node.ports.number
+        if group.leader is not None:
+            return True
+        leader = self.known_leader(voters)
+        if leader and leader != own:
+            return self._is_due_to_lead(group, key) and group.take_over()
+        return is_forwarded or self.route(voters)[:1] == [own]
+
+    def _is_due_to_lead(self, group: Group, key: bytes) -> bool:
+        node, voters = self._node, group.tail.voters
+        if in_leader_order(voters)[0] != node.ports.number or node.read_only_mode.no_growth:
+            return False
+        is_settled = node.ports.clock.monotonic_ms() - group.term_ms > HAND_BACK_MS
+        is_healthy = is_settled and all(map(node.peers.usable, voters))
+        return is_healthy and self.loads.is_complete(key, self._view.bucket_of(key).scheme)
+
+    def take_over(self, placement: Placement) -> bool:
+        """Begin to lead a partition's group. False if this node cannot vote there, or reaches no majority."""
+        return placement.coordinates and self.takes_part() and self._group(self.voters_of(placement)).take_over()
+
+    def latest(self, placement: Placement, key: bytes) -> Held:
+        """This voter's latest record of a key, which may be outdated or undecided. Raises `StorageError`."""
+        registers, group = self._node.storage.registers, self.groups.get(self.voters_of(placement))
+        return registers.held(key) if group is None else latest_record(registers, group.tail, group.leader, key)
+
+    def leader_of(self, placement: Placement) -> int:
+        """The replica that probably runs the writes of a partition; 0 if none is usable."""
+        if self._view.level < GROUPS_LEVEL:
+            return next(iter(self._node.peers.in_order(placement.read_replicas)), 0)
+        return next(iter(self.route(self.voters_of(placement))), 0)
+
+    def update_follower(self, key: bytes, member: int) -> None:
+        """Bring `member` up to date, if this node leads the group of `key` and that member follows."""
+        group = self.groups.get(self.voters_of(self._view.placement_of(key)))
+        if group is not None and group.leader is not None:
+            group.leader.update(member)
+
+    def report(self) -> dict[str, Any]:
+        """The part of `status` that names the groups which this node leads."""
+        led = sorted(voters for voters, group in self.groups.items() if group.leader is not None and group.leader.first)
+        return {
+            "leading": [" ".join(self._node.peers.names(list(voters))) for voters in led],
+            "tail_bytes": sum([tail.size_bytes for tail in self._store.busy]),
+        }
+
+    # --- requests ---
+
+    def serve(self, job: Job) -> None:
+        """Run a job's requests, or pass them on. Even a bug must release the key, or later requests would wait."""
+        load = self._node.load
+        load.in_flight -= job.is_paused
+        job.is_paused = job.awaits_former_group = False
+        try:
+            is_done = self._serve(job)
+        except Exception:
+            fail(self._node, job.requests, "unknown", INTERNAL_ERROR)
+            job.done(job.key)
+            raise
+        if is_done:
+            job.done(job.key)
+        else:
+            job.is_paused = True
+            load.in_flight += 1
+
+    def _serve(self, job: Job) -> bool:
+        node, view, key = self._node, self._view, job.key
+        job.requests = [one for one in job.requests if not one.answered]
+        bucket = view.bucket_of(key)
+        placement = bucket.placement_of(key)
+        voters = self.voters_of(placement)
+        if why := node.read_only_mode.reason:  # It still leads reads, as the other disks may be full too.
+            writes = [one for one in job.requests if isinstance(one.request, PutRequest)]
+            fail(node, writes, "unavailable", f"this node is read-only: {why}")
+            job.requests = [one for one in job.requests if not one.answered]
+        if not job.requests:
+            return True
+        if not bucket.serialised:
+            return self._refuse(job, WITH_CONFLICTS)
+        if view.has_bucket_epochs and self._live_buckets.ends(key, job.requests):
+            return self._refuse(job, RETIRED)
+        group = self._group(voters) if placement.coordinates and self.takes_part() else None
+        if group is None or (group.leader is None and self.known_leader(voters) not in (0, node.ports.number)):
+            return self._pass_on(job, placement)
+        if (view.ring.transition is not None or bucket.converting) and (missing := self._missing_in_plan(key, voters)):
+            needed = _NEEDS_ALL + ", ".join(node.peers.names(missing))
+            return self._refuse(job, needed if bucket.converting else lacking_majority(node, missing))
+        if not group.take_over():
+            return self._refuse(job, lacking_majority(node, [one for one in voters if not node.peers.connected(one)]))
+        self._look_soon()
+        while job.requests:
+            leader = group.leader
+            job.awaits_former_group = bool(placement.sides) and not self._has_inherited(placement)
+            if leader is None or not leader.has_room or job.awaits_former_group:
+                if leader is None or job.awaits_former_group or not self.executor.load_early(leader, job):
+                    group.parked.append(job)
+                return False
+            if not self.executor.step(leader, job):
+                return False
+        return True
+
+    def _refuse(self, job: Job, message: str) -> bool:
+        fail(self._node, job.requests, "unavailable", message)
+        return True
+
+    def _pass_on(self, job: Job, placement: Placement) -> bool:
+        """Send the requests to the node that leads their key's group now."""
+        node = self._node
+        if placement.coordinates and not self.takes_part():
+            why = node.read_only_mode.reason
+            return self._refuse(job, f"this node is read-only: {why}" if why else "this node is still recovering")
+        for one in job.requests:
+            one.begun = True
+            left_ms = max(1, int(one.ends_ms - node.ports.clock.monotonic_ms()))
+            if isinstance(one.request, PutRequest):
+                node.put(one.request, one.answer, left_ms)
+            else:
+                node.get(one.request, one.answer, left_ms)
+        return True
+
+    def _missing_in_plan(self, key: bytes, voters: tuple[int, ...]) -> list[int]:
+        """The members without which a plan cannot take a write of `key`."""
+        view, peers = self._view, self._node.peers
+        stopped = [voter for voter in voters if voter in view.ring.stopped]
+        if 2 * len(stopped) >= len(voters):
+            return stopped
+        members, needed = copy_targets(view, key, voters)
+        missing = [member for member in members if not peers.connected(member)]
+        return missing if len(members) - len(missing) < needed else []
+
+    def _serves(self, leader: Leader, key: bytes) -> bool:
+        placement = self._view.placement_of(key)
+        if self.voters_of(placement) != leader.tail.voters:
+            return False
+        return not placement.sides or (
+            self._has_inherited(placement) and not self._missing_in_plan(key, leader.tail.voters)
+        )
+
+    # --- plans ---
+
+    def _has_inherited(self, placement: Placement) -> bool:
+        former = former_voters(self._view, placement)
+        if former and former not in self._drained:
+            self._hurry(former)
+        return not former or former in self._drained
+
+    def undrained(self) -> list[tuple[int, ...]]:
+        """The former groups that the end of the plan must wait for. They are asked to drain."""
+        self.on_ring()
+        found = [voters for voters in former_groups(self._view) if voters not in self._drained]
+        for voters in found:
+            self._hurry(voters)
+        return found
+
+    def _on_drained(self, voters: tuple[int, ...]) -> None:
+        if voters not in self._drained:
+            self._drained.add(voters)
+            self.loads.forget()
+            for group in self.groups.values():
+                group.unpark()
+
+    def _on_drained_message(self, member: int, message: Drained, age_ms: float) -> None:
+        self.on_ring()
+        if message.ring_version == self._version:
+            self._on_drained(message.voters)
+
+    def _send_to_regions(self, tail: Tail, key: bytes, body: bytes) -> None:
+        """Send a record that the leader has applied to the non-voting copies in other regions."""
+        bucket = self._view.bucket_of(key)
+        if is_copied(bucket.scheme) and tail.promised.proposer == self._node.ports.number:
+            self._node.cross_region.send(key, body, bucket.flags, bucket.placement_of(key))
+
+    # --- events ---
+
+    def on_ring(self) -> None:
+        """End this node's terms if the ring has a new version. The next request begins a new one."""
+        view = self._view
+        if self._version == view.version:
+            return
+        self._version, self._voters, self._drained, self._hurried_ms = view.version, {}, set(), {}
+        self.loads.forget()
+        if view.conflicts_version == view.version:
+            self.executor.use_new_actors()
+        for group in list(self.groups.values()):
+            group.step_down()
+            group.heard_ms -= SILENT_MS
+        self.start()
+
+    def start(self) -> None:
+        self._look_soon()
+
+    def on_disconnected(self, member: int) -> None:
+        for group in list(self.groups.values()):
+            if group.leader is not None and not group.leader.is_connected():
+                group.step_down()
+
+    def stop(self) -> None:
+        for tail in list(self._store.busy):
+            self._store.apply(tail, tail.stable)
+
+    def _on_awaited(self, tail: Tail) -> None:
+        self._node.ports.scheduler.call_soon(partial(self._hurry, tail.voters, True))
+        self._look_soon()
+
+    def _hurry(self, voters: tuple[int, ...], is_urgent: bool = False) -> None:
+        """Ask the group's leader, or a voter that can become it, to make its entries stable and to drain."""
+        self.on_ring()
+        node, now_ms = self._node, self._node.ports.clock.monotonic_ms()
+        if not is_urgent and now_ms < self._hurried_ms.get(voters, -LOOK_MS) + LOOK_MS / 2:
+            return
+        self._hurried_ms[voters] = now_ms
+        own = node.ports.number
+        route = self.route(voters) or [voter for voter in in_leader_order(voters) if node.peers.connected(voter)]
+        # A node that is no voter cannot know who leads, so it asks them all.
+        is_voter = own in voters and self.takes_part()
+        for member in route[:1] if is_voter else route:
+            if member != own:
+                term = self._store.of(voters).promised if is_voter else NO_BALLOT
+                node.peers.send(member, Hurry(self._version, voters, term))
+            elif self.takes_part():
+                self._group(voters).hurry(own)
+
+    def _look_soon(self) -> None:
+        if not self._is_looking and self._view.level >= GROUPS_LEVEL and (self._view.has_registers or self._store.busy):
+            self._is_looking = True
+            self._node.ports.scheduler.call_later(LOOK_MS, self._look)
+
+    def _look(self) -> None:
+        """Fail the requests that are out of time, and find a leader for each group that has work left."""
+        self.on_ring()
+        self._is_looking, now_ms = False, self._node.ports.clock.monotonic_ms()
+        has_work = True in [group.expire(now_ms) for group in list(self.groups.values())]
+        self._store.wake_readers()
+        unfinished = [*self._store.busy, *self._forgotten_tails()]
+        for tail in unfinished if self.takes_part() else ():
+            self._look_at(self._group(tail.voters), now_ms)
+        if has_work or unfinished or self._store.readers:
+            self._look_soon()
+
+    def _look_at(self, group: Group, now_ms: float) -> None:
+        tail, own = group.tail, self._node.ports.number
+        silent_ms = now_ms - group.heard_ms - 2 * self._node.peers.patience_ms(tail.voters)
+        if group.leader is None and not any(self._node.peers.connected(one) for one in tail.voters if one != own):
+            self._store.fail_readers(tail)  # Their coordinators then ask other replicas.
+        if group.leader is not None or silent_ms < SILENT_MS:
+            if self._store.is_awaited(tail) or not self._store.remembers(tail):
+                self._hurry(tail.voters)
+        elif self._view.ring.transition is None and tail.voters not in self._own_groups(False):
+            group.abandon()
+        elif silent_ms > 2 * SILENT_MS and (self._store.is_awaited(tail) or self.known_leader(tail.voters)):
+            group.hurry(own)  # The leader does not answer, so take over.
+        else:
+            self._hurry(tail.voters)
+
+    def _own_groups(self, only_serialised: bool) -> set[tuple[int, ...]]:
+        view = self._view
+        buckets = [view.bucket(DEFAULTS), *view.named().values()]
+        schemes = {bucket.scheme for bucket in buckets if bucket.serialised or not only_serialised}
+        placements = [placement for scheme in sorted(schemes) for placement in view.placements_of(scheme)]
+        return {self.voters_of(placement) for placement in placements if placement.coordinates}
+
+    def _forgotten_tails(self) -> list[Tail]:
+        """The tails that this node must get from a leader again, because it may have lost entries."""
+        if not self._store.forgot:
+            return []
+        tails = [self._store.of(voters) for voters in sorted(self._own_groups(True))]
+        tails = [tail for tail in tails if not self._store.remembers(tail)]
+        if not tails and self._view.ring.transition is None and self.takes_part():
+            try:
+                self._node.storage.commits.flush()
+                self._store.set_forgot(0)
+            except StorageError:
+                return []
+        return tails
+
+    # --- messages ---
+
+    def _receive(
+        self, handle: Callable[[int, Any, Group, float], None], member: int, message: GroupMessage, age_ms: float
+    ) -> None:
+        node = self._node
+        if type(message) is Accept and not (message.ring_version == self._view.version and self.takes_part()):
+            self._follower.pass_on(member, message, False)
+        if message.ring_version != self._view.version:
+            node.rings.admits(member, message, age_ms)
+            return
+        if self._version != message.ring_version:
+            self.on_ring()
+        group = self.groups.get(message.voters)
+        if group is None:
+            if node.ports.number not in message.voters or list(message.voters) != sorted(set(message.voters)):
+                raise PeerError(f"a peer named {message.voters} as a group of this node")
+            group = self._group(message.voters)
+        if member not in message.voters and not isinstance(message, Hurry):
+            raise PeerError(f"member {member} is no voter of {message.voters}")
+        if self.takes_part():
+            handle(member, message, group, age_ms)
+
+    def _on_prepare(self, member: int, message: Prepare, group: Group, age_ms: float) -> None:
+        check_term(member, message.term, message.ring_version)
+        group.on_term(message.term)
+        self._follower.on_prepare(member, message, group.tail)
+
+    def _on_promise(self, member: int, message: Promise, group: Group, age_ms: float) -> None:
+        self._on_reported_term(message, message.promised, group)
+        leader = group.leader
+        if leader is None or leader.term != message.promised:
+            return
+        if not self._follower.lacks_pages(member, message, age_ms, message.entries):
+            leader.on_promise(member, message)
+
+    def _on_accept(self, member: int, message: Accept, group: Group, age_ms: float) -> None:
+        check_term(member, message.term, message.ring_version)
+        group.on_term(message.term)
+        is_accepted = self._follower.on_accept(member, message, group.tail, age_ms)
+        if group.tail.promised == message.term:
+            group.heard_ms = self._node.ports.clock.monotonic_ms()
+            group.on_stable()
+        if is_accepted:
+            self._follower.answer(member, message, group.tail)
+            self._look_soon()
+        else:
+            self._follower.pass_on(member, message, False)
+
+    def _on_accepted(self, member: int, message: Accepted, group: Group, age_ms: float) -> None:
+        self._on_reported_term(message, message.promised, group)
+        if group.leader is not None and group.leader.term == message.promised:
+            group.leader.on_accepted(member, message)
+
+    def _on_reported_term(self, message: GroupMessage, term: Any, group: Group) -> None:
+        if term > group.tail.promised:
+            check_term(term.proposer, term, message.ring_version)
+            group.on_term(term)
+
+    def _on_hurry(self, member: int, message: Hurry, group: Group, age_ms: float) -> None:
+        """A voter that knows the leader and still asks this node cannot reach the leader. This node reaches both, so
+        it takes over. A voter with an older term is sent the current one, unless that has ended with its ring."""
+        tail, version = group.tail, message.ring_version
+        has_no_leader = self.known_leader(tail.voters) in (0, self._node.ports.number, member)
+        has_no_leader |= member in tail.voters and tail.promised.ring_version < version
+        if group.leader is not None or has_no_leader or message.term >= tail.promised:
+            group.hurry(member)
+        elif member in tail.voters:
+            self._node.peers.send(member, Accepted(version, tail.voters, tail.promised, 0, tail.last, True))

@@ -1,0 +1,198 @@
+"""Makes a key's requests wait at its proposer, for the key's lock or for an *intent*, a transaction's pending write.
+
+Without locks, the transactions nearest to a key would win every race. So a transaction that has lost a race takes a
+*ticket*, a priority number, and locks its keys as it reads them. Other writers wait until it has written, or its lease
+ends. A lower ticket is older, and takes the lock from a higher one, so there are no deadlocks. An ordinary write breaks
+a lock rather than time out.
+
+Locks live only in memory. Losing one can cause a retry, but never a wrong result.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple
+
+from quorate.base.failure import Failure
+from quorate.base.limits import CHANGES_WAITING_MAX, INTENT_PATIENCE_MS, INTENT_WAIT_MS_MAX
+from quorate.dynamo.requests import GetRequest
+from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.values.intent_types import Step
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.intents import DONE, REFUSED
+from quorate.values.transactions.protocol import (
+    APPLY,
+    CHECK,
+    COMMIT,
+    DISCARD,
+    GUARD,
+    PREPARE,
+    RELEASE,
+    RESERVE,
+    RUN,
+    WRITE,
+    is_ordinary,
+)
+
+_CHECK_INTERVAL_MS: Final = 250
+_PROGRAM_WAITS_MS: Final = 20
+_BUSY: Final = Failure("overloaded", "too many requests wait for a transaction on this key", [], 100)
+_BACKING_UP: Final = Failure("overloaded", "transactions on several keys wait for a backup to begin", [], 100)
+
+
+class _Lock(NamedTuple):
+    ticket: int
+    waiting: list[WaitingRequest]
+    since_ms: float
+    """When the key was first locked. This and `waiting` stay the same when an older ticket takes over the lock."""
+
+
+class LockTable:
+    """Decides which of a key's queued requests may run, and keeps the others until the lock or intent is gone."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._locks: dict[bytes, _Lock] = {}
+        self.blocked: dict[bytes, list[WaitingRequest]] = {}
+        """Storage key → the requests that found an intent. They run again when the intent is resolved."""
+        self.on_blocked: Callable[[bytes], None] = lambda key: None
+
+    def admit(self, key: bytes, requests: list[WaitingRequest]) -> list[WaitingRequest]:
+        """Return the requests that the proposer may run now, in order. The others are answered or made to wait."""
+        if len(requests) == 1 and key not in self._locks and _step_of(requests[0]) is None:
+            return requests
+        first: list[WaitingRequest] = []
+        others: list[WaitingRequest] = []
+        left = deque(requests)
+        while left:
+            one = left.popleft()
+            step = _step_of(one)
+            if not one.answered and (step is None or self._is_possible(one, step)):
+                if step is not None and step.action in (APPLY, DISCARD):
+                    first.append(one)
+                elif self._passes_lock(key, one, step, left):
+                    others.append(one)
+        # An intent is being resolved, so run the requests that it blocked. They skip the lock, or they could starve.
+        if first:
+            first += [one for one in self.blocked.pop(key, ()) if not one.answered]
+        for one in first + others:
+            one.begun = True
+        return first + others
+
+    def block(self, key: bytes, one: WaitingRequest) -> None:
+        """Make a request that found an intent wait until the intent is applied or discarded."""
+        self._hold(one, self.blocked.setdefault(key, []))
+        self.on_blocked(key)
+
+    def holds_off(self, key: bytes, ticket: int) -> bool:
+        """True if another transaction than the one with `ticket` has locked the key."""
+        return key in self._locks and self._locks[key].ticket != ticket
+
+    def release(self, keys: list[bytes], ticket: int) -> None:
+        """Release the ticket's locks. The waiting requests run in the next iteration of the event loop."""
+        for key in keys if self._locks else ():
+            if key in self._locks and self._locks[key].ticket == ticket:
+                self._node.ports.scheduler.call_soon(partial(self._node.queues.resume, key, self._unlock(key)))
+
+    def patient_until_ms(self, write: WaitingRequest, since_ms: float) -> float:
+        """The time at which `write` stops waiting for the transaction that has held the key since `since_ms`.
+
+        That is shortly before `write` would time out, but late enough to give a new transaction time to finish.
+        """
+        timeout_ms: int = write.request.timeout_ms or self._node.ports.options.request_timeout_ms
+        least_ms = min(since_ms, write.ends_ms - timeout_ms) + INTENT_PATIENCE_MS
+        return max(least_ms, write.ends_ms - min(INTENT_PATIENCE_MS, timeout_ms // 2))
+
+    def _is_possible(self, one: WaitingRequest, step: Step) -> bool:
+        if self._node.storage.registers.frozen and step.action not in (CHECK, RESERVE, RELEASE, WRITE):
+            one.answer(_BACKING_UP)
+        return not one.answered
+
+    def _passes_lock(self, key: bytes, one: WaitingRequest, step: Step | None, left: deque[WaitingRequest]) -> bool:
+        """True if the key's lock lets `one` run now. If `one` unlocks the key, the waiting requests are added to
+        `left`."""
+        lock = self._locks.get(key)
+        is_own = lock is not None and step is not None and lock.ticket == step.ticket
+        if step is not None and step.action == RUN and lock is not None and not one.waits:
+            self._hold(one, lock.waiting)
+            self._node.ports.scheduler.call_later(_PROGRAM_WAITS_MS, partial(self._stop_waiting, key, one))
+            return False
+        if step is None or step.action == RESERVE or (step.action == WRITE and not is_own):
+            if step is not None and step.action == RESERVE and (lock is None or step.ticket <= lock.ticket):
+                last = lock or _Lock(0, [], self._node.ports.clock.monotonic_ms())
+                self._lock(key, _Lock(step.ticket, last.waiting, last.since_ms), step)
+            elif lock is not None and not isinstance(one.request, GetRequest):
+                self._hold(one, lock.waiting)
+                if is_ordinary(step):
+                    self._give_way_in_time(key, one, lock)
+                return False
+            return True
+        if step.action not in (PREPARE, GUARD, COMMIT, WRITE, RELEASE):
+            return True
+        if is_own:
+            left.extendleft(reversed(self._unlock(key)))
+        if step.action == RELEASE or not (is_own or lock is None):
+            one.answer(DONE if step.action == RELEASE else REFUSED)
+            return False
+        return True
+
+    def _lock(self, key: bytes, lock: _Lock, step: Step) -> None:
+        """Lock the key for `step.lease_ms`. Once `INTENT_WAIT_MS_MAX` has passed, the lock ends early if its holder is
+        disconnected."""
+        scheduler, holder = self._node.ports.scheduler, step.transaction
+
+        def wait(left_ms: int, most_ms: int) -> None:
+            scheduler.call_later(min(left_ms, most_ms), lambda: look(left_ms - most_ms))
+
+        def look(left_ms: int) -> None:
+            if self._locks.get(key) is not lock:
+                return
+            if left_ms > 0 and self._node.peers.connected(holder):
+                wait(left_ms, _CHECK_INTERVAL_MS)
+            else:
+                self._node.queues.resume(key, self._unlock(key))
+
+        self._locks[key] = lock
+        wait(step.lease_ms, INTENT_WAIT_MS_MAX)
+
+    def _stop_waiting(self, key: bytes, program: WaitingRequest) -> None:
+        """A program never breaks a lock. The leader declines it instead, and its node then waits with a ticket."""
+        if key in self._locks and program in self._locks[key].waiting:
+            self._locks[key].waiting.remove(program)
+            program.waits += 1
+            self._node.queues.resume(key, [program])
+
+    def _give_way_in_time(self, key: bytes, write: WaitingRequest, met: _Lock) -> None:
+        def look() -> None:
+            lock = self._locks.get(key)
+            if lock is not None and lock.waiting is met.waiting and not write.answered:
+                self._node.queues.resume(key, self._unlock(key))
+
+        ports = self._node.ports
+        wait_ms = self.patient_until_ms(write, met.since_ms) - ports.clock.monotonic_ms()
+        ports.scheduler.call_later(max(0.0, wait_ms), look)
+
+    def _unlock(self, key: bytes) -> list[WaitingRequest]:
+        """Release the key's lock, and return the waiting requests: plain writes first, then by ascending ticket."""
+        return sorted(self._locks.pop(key).waiting, key=_ticket_of)
+
+    def _hold(self, one: WaitingRequest, waiting: list[WaitingRequest]) -> None:
+        if len(waiting) >= CHANGES_WAITING_MAX:
+            waiting[:] = [other for other in waiting if not other.answered]
+        if len(waiting) >= CHANGES_WAITING_MAX:
+            one.answer(_BUSY)
+        elif not one.answered:
+            one.hold()
+            waiting.append(one)
+
+
+def _step_of(one: WaitingRequest) -> Step | None:
+    return one.request.step if isinstance(one.request, PutRequest) else None
+
+
+def _ticket_of(one: WaitingRequest) -> int:
+    step = _step_of(one)
+    return 0 if step is None else step.ticket

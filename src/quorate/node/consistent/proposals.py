@@ -1,0 +1,122 @@
+"""Builds the next value to propose for a `conflicts=none` key: runs the requests, and encodes the record."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.failure import Failure
+from quorate.base.limits import RECORD_BYTES_MAX
+from quorate.dynamo.ring.view import BucketView
+from quorate.dynamo.versions.record import Actor, Record
+from quorate.metadata.view import NodeView
+from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.replica.new_versions import NodeVersions
+from quorate.values.plain.operations import FORGOTTEN
+from quorate.values.registers.register_types import Ballot, Register
+from quorate.values.registers.register_values import RegisterValue, Request, Result
+from quorate.values.registers.registers import encode_register, trace_of
+from quorate.values.requests import Delivery, PutRequest
+from quorate.values.transactions import intents
+from quorate.values.transactions.intents import Blocked
+from quorate.values.transactions.protocol import needs_commit_records
+from quorate.values.transactions.traces import trace_left_by
+from quorate.values.versions.contexts import context_of
+
+_CONVERTING: Final = Failure("unavailable", "transactions on several keys must wait until conflicts has been changed")
+TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use several keys"
+
+
+def is_too_large(body: bytes, value: RegisterValue) -> bool:
+    """The limit is higher during a transaction, because the record then also holds the pending write."""
+    return len(body) > RECORD_BYTES_MAX * (1 if value.pending is None else 3)
+
+
+class OwnEvents:
+    """Chooses the actor (version-vector id) and timestamp of each new version that this node proposes for a key.
+
+    `marker` shows which actors this node may reuse (`dynamo.versions.actor`). Store it with the new record.
+    """
+
+    __slots__ = ("_new_versions", "marker", "minted")
+
+    def __init__(self, new_versions: NodeVersions, marker: int) -> None:
+        self._new_versions = new_versions
+        self.minted: Actor = 0
+        """The actor to use next, if one was created while a large write was computed in advance; otherwise 0."""
+        self.marker = marker
+
+    def next(self, record: Record | None) -> tuple[Actor, int]:
+        """Return the actor and time of the version after `record`. Raises `Overloaded` if no new actor is available."""
+        actor, self.marker = self._new_versions.actor_of(record, self.marker, self.minted)
+        self.minted = 0
+        return actor, self._new_versions.time_after(context_of(record).time)
+
+
+def applied(value: RegisterValue, request: Request) -> Result | Blocked:
+    """Apply one request or transaction step to `value`. Returns `Blocked` if an open transaction holds the key."""
+    if value.pending is None and (not isinstance(request, PutRequest) or request.step is None):
+        return value.apply(request)
+    return intents.apply(value, request)
+
+
+def apply_once(
+    node: NodeContext, ring_version: int, bucket: BucketView, key: bytes, value: RegisterValue, one: WaitingRequest
+) -> Result | Blocked:
+    """Apply one request. If it may be a retry of a write whose id the key no longer lists, fail it as "unknown"."""
+    request = one.request
+    if not isinstance(request, PutRequest):
+        return applied(value, request)
+    if request.delivery is not None and may_have_dropped_completion(node.view, ring_version, request.delivery):
+        return Failure("unknown", FORGOTTEN)
+    if bucket.converting and needs_commit_records(request.step):
+        return _CONVERTING
+    if not request.operation or request.operation in value.refused:
+        return applied(value, request)
+    recent, listed = node.storage.recent, value.operations
+    waited_ms = node.waited_ms(request, int(one.ends_ms - node.ports.clock.monotonic_ms()))
+    if recent.register_may_have_forgotten(key, value.record, listed, request, waited_ms):
+        return Failure("unknown", FORGOTTEN)
+    if request.operation in listed and recent.has_proposed(key, request):
+        request = replace(request, repeated=True)  # This is a retry, although an HTTP client may not say so.
+    elif recent.cannot_compare(key, value.record, listed, request):
+        return Failure("unknown", FORGOTTEN)
+    result = applied(value, request)
+    if value.record is not None:
+        recent.note_register(key, listed, value.record, value.operations)
+    return result
+
+
+def may_have_dropped_completion(view: NodeView, ring_version: int, delivery: Delivery) -> bool:
+    # The sender is not in this node's ring. If it has left, the replies stored for its retries
+    # (`values.registers.completions`) are gone.
+    if delivery.member not in view.names:
+        return delivery.attempt > 0 or ring_version > delivery.ring_version
+    # The replies stored for retries are also lost if the bucket leaves `conflicts=none` and returns. That takes at
+    # least two ring versions.
+    if not delivery.attempt or ring_version <= delivery.ring_version + 1:
+        return False
+    return view.left_none_version > delivery.ring_version or view.serving_version > delivery.ring_version + 1
+
+
+def encoded(
+    view: NodeView,
+    key: bytes,
+    base: Record | None,
+    value: RegisterValue,
+    record: Record,
+    ballot: Ballot,
+    trace: int = 0,
+) -> tuple[Register, bytes]:
+    """Encode `record`, the successor of `base`. Its flags show whether a multi-key transaction has ever written the key
+    (`values.transactions.traces`)."""
+    pending, senders = value.pending, value.senders(view.names)
+    trace |= trace_of(base)
+    if pending is not None:
+        trace |= trace_left_by(pending, key)
+    operations, refused = value.operations, value.refused
+    body = encode_register(record, ballot, operations, refused, senders, pending, trace)
+    clock, siblings = record.clock, record.siblings
+    return Register(clock, siblings, record.elements, ballot, operations, refused, senders, pending, trace), body

@@ -1,0 +1,140 @@
+"""Stops transactions while the nodes copy their stores for a backup, so that no backup shows half of one.
+
+A transaction stores *intents* (pending writes) in its keys, and a *commit record* in one key, its *primary*
+(`values.transactions.protocol`). The nodes make their copies at different moments. If no intent or commit record
+changes during that time, a restore can resolve every intent by its primary. `quorate backup` takes all nodes through
+these stages:
+
+1. `drain`: no commit begins, and those in flight finish. Few intents remain to block other requests.
+2. `freeze`: the node accepts no change of an intent or commit record, and finishes those under way.
+3. `seal`, just before the copy: its storage gets all that its groups have accepted. From now on it accepts no
+   transaction even from a leader that the command missed.
+4. `end`, when all have made their copies.
+
+A pause expires unless it is renewed. If backups overlap, it lasts until the last one ends. `interface.snapshots` pause
+transactions too, but neither renew nor end the pause of a backup.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, TypeVar
+
+from quorate.base.keyspace import ALL_BUCKETS
+from quorate.base.limits import BACKUP_DRAIN_MS_MAX, BACKUP_PAUSE_LEASE_MS
+from quorate.base.node_ports import Ports
+from quorate.net.waits import pause, run
+from quorate.replica.storage import NodeStorage
+
+T = TypeVar("T")
+_POLL_MS: Final = 5
+
+
+class BackupPause:
+    """Pauses this node's transactions for as long as any backup or snapshot needs that."""
+
+    def __init__(self, ports: Ports, storage: NodeStorage) -> None:
+        self._ports = ports
+        self._storage = storage
+        self._lease: object | None = None
+        self._running = 0
+        self._backups = 0
+        self._backup_freezes = False
+        self._snapshots: dict[int, bool] = {}
+        """Id of a snapshot that pauses transactions → whether it has reached the `freeze` stage."""
+        self.lapsed = False
+        """True if the latest backup's pause expired before the backup ended it."""
+
+    @property
+    def holds(self) -> bool:
+        return self._lease is not None or bool(self._snapshots)
+
+    @property
+    def holds_for_backup(self) -> bool:
+        return self._lease is not None
+
+    async def outside(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run `work`, a part of a transaction, as soon as transactions are not paused."""
+        while self.holds:
+            await pause(self._ports, _POLL_MS)
+        self._running += 1
+        result = await work()
+        self._running -= 1
+        return result
+
+    def counted(self, close: Callable[[], None]) -> Callable[[], None]:
+        """Count a transaction as running until the returned function is called in place of `close`."""
+
+        def end() -> None:
+            self._running -= 1
+            close()
+
+        self._running += 1
+        return end
+
+    def drain(self, done: Callable[[None], None]) -> None:
+        self._backups += 1
+        self.renew()
+        run(self._drained(), done)
+
+    def freeze(self, done: Callable[[bool], None] = lambda _: None) -> None:
+        self._backup_freezes, self.lapsed = True, False
+        self._settle()
+        self.renew()
+        self._storage.tails.when_applied(ALL_BUCKETS, done)
+
+    def seal(self, done: Callable[[list[int]], None]) -> None:
+        """Call `done` when the store may be copied, with the partitions whose last writes could not be applied."""
+        tails = self._storage.tails
+
+        def on_applied(is_applied: bool) -> None:
+            self._storage.commits.flush()
+            done([] if is_applied else sorted({key[0] << 8 | key[1] for tail in tails.busy for key in tail.recent}))
+
+        tails.is_being_copied = self._backup_freezes
+        tails.when_applied(ALL_BUCKETS, on_applied)
+
+    def renew(self) -> None:
+        lease = self._lease = object()
+
+        def on_lease_ended() -> None:
+            if self._lease is lease:
+                self._release()
+                self.lapsed = True
+
+        self._ports.scheduler.call_later(BACKUP_PAUSE_LEASE_MS, on_lease_ended)
+
+    def end(self) -> None:
+        self._backups -= 1
+        if self._backups <= 0:
+            self._release()
+
+    async def drain_for(self, snapshot: int) -> bool:
+        """Pause transactions for a snapshot. This pause never expires, so the caller must call `end_for`.
+
+        Returns False if some are still running.
+        """
+        self._snapshots[snapshot] = False
+        await self._drained()
+        return not self._running
+
+    def freeze_for(self, snapshot: int) -> None:
+        self._snapshots[snapshot] = True
+        self._settle()
+
+    def end_for(self, snapshot: int) -> None:
+        del self._snapshots[snapshot]
+        self._settle()
+
+    def _release(self) -> None:
+        self._backups, self._lease, self._backup_freezes = 0, None, False
+        self._storage.tails.is_being_copied = False
+        self._settle()
+
+    def _settle(self) -> None:
+        self._storage.registers.frozen = self._backup_freezes or any(self._snapshots.values())
+
+    async def _drained(self) -> None:
+        ends_ms = self._ports.clock.monotonic_ms() + BACKUP_DRAIN_MS_MAX
+        while self._running and self._ports.clock.monotonic_ms() < ends_ms:
+            await pause(self._ports, _POLL_MS)

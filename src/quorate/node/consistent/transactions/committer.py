@@ -1,0 +1,309 @@
+"""Coordinates a transaction (`values.transactions.protocol`): stores *intents* (pending writes), commits at the
+*primary* key, cleans up.
+
+The commit leaves a *commit record* in the primary. The coordinator never waits for another transaction: if one holds a
+key, the coordinator discards its own intents, and the data layer retries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base import limits
+from quorate.base.failure import Failure
+from quorate.base.keyspace import bucket_name
+from quorate.dynamo.requests import GetResult, Outcomes, PutResult
+from quorate.net.waits import pause, run
+from quorate.node.available.leases.origin_nodes import OriginNodes
+from quorate.node.common.buckets.live_buckets import is_refusal
+from quorate.node.common.context import NodeContext
+from quorate.node.common.pages.tree_builder import TreeBuilder
+from quorate.node.consistent.groups.service import Groups
+from quorate.node.consistent.transactions.backup_pause import BackupPause
+from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS, OwnCommitRecords
+from quorate.node.consistent.transactions.one_round import OneRoundCommits
+from quorate.node.consistent.transactions.speculative_reads import read_speculatively
+from quorate.node.consistent.transactions.steps import Answer, ask_primary, send, send_some, send_to_all
+from quorate.node.consistent.watches import Watches
+from quorate.values.elements.changes import IF_UNCHANGED, long_write_ms
+from quorate.values.intent_types import CommitRecord, Intent, KeyName, Step
+from quorate.values.registers.completions import Deliveries
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import (
+    ABORTED,
+    APPLY,
+    COMMIT,
+    COMMITTED,
+    CONCLUDE,
+    DISCARD,
+    GUARD,
+    PREPARE,
+    RELEASE,
+    RESERVE,
+    RUN,
+    CommitRequest,
+    CommitResult,
+    RunProgram,
+    primary_of,
+    refused_put,
+)
+
+_AGAIN: Final = CommitResult(False)
+_RETRY_MS: Final = 50
+_ATTEMPTS_PER_PUT: Final = 1 << 10
+"""`inquiry` adds this to a put's attempt number, so that its request outranks every resend of that put."""
+_TOO_MANY_NAMES: Final = f"the names of a transaction's keys have at most {limits.COMMIT_NAMES_BYTES_MAX} bytes"
+
+
+class Committer:
+    """Runs this node's transactions. `values.transactions.protocol.Transactions` describes the methods."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        groups: Groups,
+        deliveries: Deliveries,
+        origin_nodes: OriginNodes,
+        backup_pause: BackupPause,
+    ) -> None:
+        self._node = node
+        self._groups = groups
+        self._deliveries = deliveries
+        self.attend = origin_nodes.attend
+        self._backup_pause = backup_pause
+        self._read_speculatively = partial(read_speculatively, node, groups)
+        self._one_round = OneRoundCommits(node, groups, self.label, self.inquiry)
+        self.watches = watches = Watches(node, groups)
+        self.watch, self.is_awaited, self.await_waiters = watches.open, watches.is_awaited, watches.await_waiters
+        self._builder = TreeBuilder(node)
+        self._commit_records = OwnCommitRecords(node, backup_pause)
+
+    def commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
+        if sum([len(write.bucket) + len(write.key) for write in request.writes]) > limits.COMMIT_NAMES_BYTES_MAX:
+            reply(Failure("caller", _TOO_MANY_NAMES))
+            return
+        if self._node.view.has_bucket_epochs:
+            writes = [replace(write, bucket=self._live(_name(write))[0]) for write in request.writes]
+            reads = {self._live(key): seen for key, seen in request.reads.items()}
+            request = request._replace(writes=writes, reads=reads)
+        if (put := self._one_round.put_for(request)) is not None:
+            run(self._backup_pause.outside(partial(self._one_round.commit, request, put)), reply)
+            return
+        commit = _Commit(self._node, request, self._distance_ms())
+        run(self._backup_pause.outside(partial(self._run, commit, reply)))
+
+    def may_run(self, keys: Sequence[KeyName]) -> bool:
+        # A paused program would hold up even a command on one key, which a backup need not stop.
+        return len(keys) <= limits.ONE_ROUND_KEYS_MAX and not self._backup_pause.holds and self.in_one_group(keys)
+
+    def label_program(self, key: KeyName, program: bytes) -> tuple[PutRequest, Callable[[], None]]:
+        request, close = self.label(PutRequest(*key, step=Step(RUN, puts=program)))
+        return request, self._backup_pause.counted(close)
+
+    def serve_programs(self, run: RunProgram) -> None:
+        self._groups.executor.run_program = run
+
+    def read_speculatively(self, key: KeyName) -> GetResult | None:
+        return self._read_speculatively(self._live(key))
+
+    def in_one_group(self, keys: Sequence[KeyName]) -> bool:
+        return self._one_round.in_one_group([self._live(key) for key in keys])
+
+    def reserve(
+        self, key: KeyName, ticket: int, lease_ms: int, may_speculate: bool, reply: Callable[[GetResult | None], None]
+    ) -> None:
+        most_ms = max(lease_ms, limits.INTENT_WAIT_MS_MAX)
+        step = Step(RESERVE, self._node.ports.number, ticket, lease_ms=min(lease_ms + self._distance_ms(), most_ms))
+        request = PutRequest(*self._live(key), w=int(may_speculate), timeout_ms=2 * most_ms, step=step)
+        self._node.put(request, lambda answer: reply(answer.before if isinstance(answer, PutResult) else None))
+
+    def release(self, keys: Sequence[KeyName], ticket: int) -> None:
+        run(send_to_all(self._node, [self._live(key) for key in keys], Step(RELEASE, ticket=ticket)))
+
+    def _live(self, key: KeyName) -> KeyName:
+        """Add the bucket's current epoch (`metadata.bucket_epochs`) to its name in `key`.
+
+        If the bucket is replaced later, the transaction's steps still refer to the old keys.
+        """
+        view = self._node.view
+        return (view.bucket_epochs.live(key[0]), key[1]) if view.has_bucket_epochs else key
+
+    def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
+        node = self._node
+        born, version = node.storage.epochs.born, node.view.version
+        # Add the bucket's epoch (`metadata.bucket_epochs`) to its name now. A retry that lacks the epoch is
+        # refused.
+        if request.bucket == bucket_name(request.bucket):  # Otherwise it already names its epoch.
+            request = replace(request, bucket=self._live(_name(request))[0])
+        request, close = self._deliveries.open(request, lambda result: None, born, version)
+        return request, lambda: close(None)
+
+    def inquiry(self, labelled: PutRequest) -> PutRequest:
+        view, delivery = self._node.view, labelled.delivery
+        assert delivery is not None, "it has a label"
+        # If the bucket's `conflicts` has changed since the put, its stored reply may be gone. Keep the put's ring
+        # version then, so that the Paxos proposer can detect this. Otherwise use the current version.
+        version = view.version if view.conflicts_version <= delivery.ring_version else delivery.ring_version
+        delivery = replace(delivery, attempt=delivery.attempt + _ATTEMPTS_PER_PUT, ring_version=version)
+        return replace(refused_put(*_name(labelled)), delivery=delivery)
+
+    def bucket_epoch(self, bucket: bytes) -> int:
+        return self._node.view.bucket_epochs.entry(bucket).live
+
+    def completion_records_last_ms(self) -> int:
+        return max(self._node.ports.options.grace_ms, limits.COLLECT_QUIET_MS) // 2
+
+    def builder(self) -> TreeBuilder | None:
+        return self._builder if self._builder.fanout else None
+
+    def _distance_ms(self) -> int:
+        """Return the extra time that a commit's round trips may take because members are far away."""
+        return int(4 * self._node.peers.patience_ms(self._node.view.other_numbers))
+
+    async def _run(self, commit: _Commit, reply: Callable[[CommitResult | Failure], None]) -> None:
+        node, intent, commit_records = self._node, commit.intent, self._commit_records
+        unsynced, syncs_later = commit_records.unsynced(intent.primary), False
+        result = await commit.prepare()
+        if result is None:
+            finished = commit_records.removable(intent.primary, unsynced, commit.prepared)
+            result = await commit.decide(tuple(finished))
+            if isinstance(result, CommitResult) and result.done:
+                commit_record = CommitRecord(intent.transaction, commit.written)
+                syncs_later = commit_records.on_committed(intent.primary, commit_record, finished)
+        if isinstance(result, Failure) and result.kind == "unknown":
+            reply(result)  # The intents stay, and `recovery` resolves them.
+            return
+        done = isinstance(result, CommitResult) and result.done
+        # A large transaction replies only after its intents are resolved. Otherwise a client could start transactions
+        # faster than they are resolved, or its next request could time out behind a long write.
+        is_long = commit.changes_max > limits.CHANGES_PER_STEP_MAX
+        replies_first = len(commit.prepared) <= limits.FAN_OUT_REQUESTS_MAX and not is_long
+        if replies_first:
+            node.ports.scheduler.call_soon(partial(reply, result))
+        timeout_ms = long_write_ms(node.ports.options.request_timeout_ms, commit.changes_max) if is_long else 0
+        # If no intent holds a write, discard them even after a commit. That has the same effect, and needs no sync.
+        action = APPLY if done and commit.written else DISCARD
+        step = Step(action, intent.transaction, lease_ms=FORGET_AFTER_MS if syncs_later else 0)
+        resolved = await send_to_all(node, commit.prepared, step, timeout_ms)
+        if done and resolved and not syncs_later:
+            commit_records.on_finished(intent.primary, intent.transaction)
+        if not replies_first:
+            reply(result)
+
+
+class _Commit:
+    """One attempt to commit a transaction. Each attempt has its own transaction id."""
+
+    def __init__(self, node: NodeContext, request: CommitRequest, distance_ms: int) -> None:
+        self._node = node
+        self._request = request
+        self._outcomes: list[Outcomes] = []
+        self._ring_version = node.view.version
+        self._since_began = _stopwatch(node)
+        self._primary = primary = primary_of(request.writes)
+        assert primary.context is not None, "the primary was read"
+        keys = len(request.writes) + len(request.reads)
+        patience_ms = limits.INTENT_PATIENCE_MS + keys + distance_ms + request.waited_ms
+        if keys > limits.ATOMIC_COMMAND_KEYS_MAX:
+            patience_ms = limits.COMMIT_MS_MAX  # Allow the most time, or `recovery` could abort this large transaction.
+        ports = node.ports
+        self.intent = Intent(ports.rng.below(1 << 63), ports.number, _name(primary), primary.context.clock, patience_ms)
+        self.written = tuple([_name(write) for write in request.writes if write is not primary])
+        """The keys whose intents hold a write."""
+        self.prepared: list[KeyName] = []
+        """The keys that may have an intent."""
+        self.changes_max = max([len(write.changes) for write in request.writes if write is not primary], default=0)
+        """The largest number of changes in any one intent."""
+
+    async def prepare(self) -> CommitResult | Failure | None:
+        """Store the intents. Return None on success, or else the result of this attempt, which has written nothing."""
+        request = self._request
+        step = Step(PREPARE, self.intent.transaction, request.ticket, self.intent)
+        puts = [replace(write, step=step) for write in request.writes if write is not self._primary]
+        if reads := request.reads:
+            # `keys` is unused here. It is set only to keep the message the same as in release 0.10.
+            guard = replace(step, action=GUARD, keys=(self.intent.primary,))
+            puts += [PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=guard) for key, seen in reads.items()]
+        # Sort by key, unless all puts are unconditional. Those keep the order that the caller chose.
+        if any(put.condition for put in puts):
+            puts.sort(key=_name)
+        for at in range(0, len(puts), limits.FAN_OUT_REQUESTS_MAX):
+            chunk = puts[at : at + limits.FAN_OUT_REQUESTS_MAX]
+            insists = at > 0 or (request.ticket > 0 and len(puts) > len(chunk))
+            answers = await send_some(self._node, chunk, insists)
+            if (result := self._note_answers(chunk, answers)) is not None:
+                return result
+        return None
+
+    def _note_answers(self, puts: list[PutRequest], answers: list[Answer]) -> CommitResult | Failure | None:
+        """Note which puts may have stored an intent. Return None if all did, or else the result of this attempt."""
+        refused: list[PutRequest] = []
+        failure = None
+        for put, answer in zip(puts, answers, strict=True):
+            if isinstance(answer, PutResult):
+                self._outcomes.append(answer.outcomes)
+                if answer.done:
+                    self.prepared.append(_name(put))
+                    continue
+            else:
+                self.prepared.append(_name(put))
+                if failure is None and answer.kind != "unknown":
+                    failure = answer
+            refused.append(put)
+        if failure is not None:
+            return _AGAIN if is_refusal(failure) else failure
+        return _refused(refused) if refused else None
+
+    async def decide(self, finished: tuple[int, ...]) -> CommitResult | Failure:
+        """Commit by writing the primary key. If that write gets no answer, ask the primary whether it took effect."""
+        if self._since_began() > limits.COMMIT_MS_MAX:
+            # Too late to commit: another node may have aborted this attempt, and the record of that abort may be gone.
+            return _AGAIN
+        table = self._node.view.bucket_epochs
+        if table.changed and any(table.is_retired(bucket) for bucket, _ in self.prepared):
+            return _AGAIN
+        step = Step(COMMIT, self.intent.transaction, self._request.ticket, keys=self.written, finished=finished)
+        since_sent = _stopwatch(self._node)
+        answer: Answer = await send(self._node, replace(self._primary, step=step))
+        if isinstance(answer, PutResult):
+            return CommitResult(True, self._outcomes) if answer.done else _refused([self._primary])
+        if answer.kind != "unknown":
+            return _AGAIN if is_refusal(answer) else answer
+        while since_sent() < limits.ISOLATED_MS_MAX:
+            verdict = await ask_primary(self._node, self.intent, CONCLUDE)
+            if verdict == COMMITTED:
+                return CommitResult(True, self._outcomes)
+            if verdict == ABORTED:
+                return _AGAIN if self._commit_record_would_remain(since_sent()) else answer
+            await pause(self._node.ports, _RETRY_MS)
+        return answer
+
+    def _commit_record_would_remain(self, sent_ms_ago: float) -> bool:
+        """True if the primary would still have the commit record, had the commit succeeded.
+
+        A commit record is removed when it is old, or when `conflicts` is changed and changed back.
+        """
+        return sent_ms_ago < limits.COMMIT_RECORD_KEPT_MS / 2 and self._node.view.version < self._ring_version + 2
+
+
+def _stopwatch(node: NodeContext) -> Callable[[], float]:
+    """Return a function that gives the milliseconds since this call.
+
+    It uses the wall clock if that has advanced more, because the monotonic clock may stop while the machine is
+    suspended.
+    """
+    clock = node.ports.clock
+    monotonic_ms, wall_ms = clock.monotonic_ms(), clock.wall_ms()
+    return lambda: max(clock.monotonic_ms() - monotonic_ms, clock.wall_ms() - wall_ms)
+
+
+def _refused(puts: list[PutRequest]) -> CommitResult:
+    return CommitResult(False, refused=[(bucket_name(put.bucket), put.key) for put in puts])
+
+
+def _name(request: PutRequest) -> KeyName:
+    return request.bucket, request.key

@@ -1,0 +1,206 @@
+"""Keeps members that have lost their disks together from serving half a transaction.
+
+A member that restarts with an empty store is *emptied*, and stores a *note* of that. It asks the others whether they
+are emptied too, and for their *traces*: which buckets have had multi-key transactions. A bucket is *affected* if it may
+have lost part of a transaction (`interface.partial_transactions`), and emptied members do not vote on its keys. A
+member drops its note when it has bootstrapped and no bucket is affected, including old contents kept for a bucket
+rollback. `--accept-partial-transactions` also drops it.
+
+Two emptied replicas always see each other's notes: each one's bootstrap waits for the other, and a member is asked
+again whenever it reconnects. A *silent* member, one that does not answer, may have any trace, and counts as emptied if
+it shares keys with this node. A finished bootstrap alone proves nothing: its source may be another emptied replica,
+which looks complete once its own bootstrap is over.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import Final
+
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import storage_key
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.interface.partial_transactions import LostDisks, may_have_lost_writes
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.consistent.transactions.trace_survey import Replies, traces_of
+from quorate.replica.registers.emptied_note import NOT_KNOWN
+from quorate.values.transactions.traces import Traces
+
+log = logging.getLogger(__name__)
+
+CHECK_INTERVAL_MS: Final = 100.0
+ASK_INTERVAL_MS: Final = 2_000.0
+
+
+class EmptiedCheck(Component):
+    """Decides in which buckets this node must not vote after it has lost its disk, and when it may vote again."""
+
+    def __init__(self, node: NodeContext) -> None:
+        super().__init__(node)
+        self._note = node.storage.emptied
+        self._traced = node.storage.registers.traced
+        self._answers: dict[int, Traces | None] = {}
+        """Member → its last answer on its current connection; None if it did not answer in time."""
+        self._asking: dict[int, object] = {}
+        """Member → a token for the request in flight, by which a stale answer is recognised."""
+        self._asked_ms = 0.0
+        self._judged = False
+        """True if `_judge` has run since the ring or any member's answer last changed."""
+        self._clear = False
+        self._was_clear = False
+        """True once a check has found no bucket affected. If no other disk is lost, that holds even after n is
+        lowered."""
+        self._lost = LostDisks()
+        """The lost disks and traces on which the latest decision was based."""
+        self._complete: LostDisks | None = None
+        """What the first check that all members answered has found. It is reused until another disk is lost, because
+        later transactions are intact."""
+        self._announced: LostDisks | None = None
+        self._first_version = node.view.version
+
+    def start(self) -> None:
+        self._tick()
+
+    def on_connected(self, member: int) -> None:
+        """Discard the member's last answer, because it may have lost its disk since."""
+        if self._note.version:
+            self._answers.pop(member, None)
+            self._asking.pop(member, None)
+            self._note.buckets = None
+            self._judged = False
+
+    def look_again(self) -> None:
+        """Recompute the affected buckets, because the ring has changed or another member has become reachable."""
+        self._judged = False
+        self._check()
+
+    def _tick(self) -> None:
+        self._check()
+        if self._note.version:
+            self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._tick)
+
+    def _check(self) -> None:
+        try:
+            if self._note.version:
+                self._advance()
+        except StorageError as error:
+            log.debug("the disk has failed, so the node is read-only and keeps abstaining (%s)", error)
+
+    def _advance(self) -> None:
+        """Ask the members, update the note, and drop it when it is no longer needed. Raises `StorageError`."""
+        view, note = self._view, self._note
+        knows_ring = view.serves and view.version >= self._rings.chain.ring.version
+        if self._rings.founded:
+            self._drop()
+            return
+        # Store the note only once this node knows a ring: until then it may be founding a new cluster. A restart before
+        # that is safe, because the store is still empty.
+        if knows_ring or self._rings.chain.wiped or view.version > self._first_version:
+            note.write(view.version if knows_ring and note.version == NOT_KNOWN else note.version)
+        if not knows_ring:
+            return
+        accepted = self._ports.options.accept_partial_transactions
+        if not view.has_registers or not view.is_member or accepted:
+            self._drop()
+            return
+        connected = [member for member in view.other_numbers if self._peers.connected(member)]
+        self._ask(connected)
+        if not self._judged and all(member in self._answers for member in connected):
+            self._judge()
+        is_bootstrapped = not self._bootstrap.partitions and not note.votes_forgotten()
+        if self._judged and self._clear and is_bootstrapped:
+            self._drop()
+        elif self._judged:  # During bootstrap, do not warn the operator about members that have yet to connect.
+            self._announce(self._lost if is_bootstrapped else self._lost._replace(silent=()))
+
+    def _drop(self) -> None:
+        """Delete the note, so that it no longer stops this node from voting. Raises `StorageError`."""
+        self._note.write(0)
+        self._announce(LostDisks())
+
+    def _ask(self, connected: list[int]) -> None:
+        """Ask the members that have not answered yet. While a bucket may be affected, ask all of them periodically."""
+        now_ms = self._ports.clock.monotonic_ms()
+        again = self._judged and not self._clear and now_ms - self._asked_ms >= ASK_INTERVAL_MS
+        for member in connected:
+            if member not in self._asking and (again or member not in self._answers):
+                self._asked_ms = now_ms
+                token = self._asking[member] = object()
+                traces_of(self._peers, [member]).start(partial(self._on_answer, member, token))
+
+    def _on_answer(self, member: int, token: object, answers: Replies) -> None:
+        if self._asking.get(member) is not token:
+            return
+        del self._asking[member]
+        answer = answers[member].traces if answers else self._answers.get(member)
+        if member not in self._answers or answer != self._answers[member]:
+            self._answers[member] = answer
+            self._judged = False
+            self._ports.scheduler.call_soon(self._check)
+
+    def _judge(self) -> None:
+        view, note = self._view, self._note
+        others = [member for member in view.other_numbers if member not in view.ring.stopped]
+        answers = {member: answer for member in others if (answer := self._answers.get(member)) is not None}
+        notes = [self._traced.traces(), *answers.values()]
+        emptied = {member: answer.emptied for member, answer in answers.items() if answer.emptied}
+        emptied[self._ports.number] = note.version
+        silent = [member for member in others if member not in answers]
+        self._lost = self._weighed(LostDisks(emptied, note.version, notes, silent))
+        found = [self._lost.exposure(view.metadata)]
+        fellows = dict.fromkeys(sorted(self._fellows().intersection(silent)), NOT_KNOWN)
+        if fellows:
+            found.append(LostDisks(emptied | fellows, note.version, notes).exposure(view.metadata))
+        names = [one.names for one in found]
+        note.buckets = None if None in names else frozenset().union(*filter(None, names))
+        # A silent member that shares keys with this node may be emptied too. The only trace of a transaction may then
+        # be lost, so the result is uncertain.
+        unsure = bool(fellows) and may_have_lost_writes(view.metadata, [*emptied, *fellows])
+        self._judged, self._clear = True, note.buckets == frozenset() and not unsure
+        self._was_clear |= self._clear
+        self._announced = None
+        if found[0].buckets:
+            self._keep_traces(notes)
+            # Also store the peers' `Traces.all_before`, in case they lose their disks too.
+            if not silent and len(emptied) <= len(answers):
+                self._traced.note_all_before(min(max([one.all_before for one in notes]), note.version + 1))
+
+    def _weighed(self, lost: LostDisks) -> LostDisks:
+        """Return `lost` without what cannot matter: traces that appeared, and members that fell silent, after a check
+        that all members answered."""
+        if self._was_clear and len(lost.emptied) == 1:
+            return LostDisks()
+        if self._complete is not None and lost.emptied.items() <= self._complete.emptied.items():
+            return lost._replace(notes=self._complete.notes, silent=())
+        if not lost.silent:
+            self._complete = lost
+        return lost
+
+    def _fellows(self) -> set[int]:
+        """Return the members that share any `conflicts=none` key with this node."""
+        view, me = self._view, self._ports.number
+        kinds = {one.scheme: one for one in [view.bucket(DEFAULTS), *view.named().values()] if one.serialised}
+        groups = {placement.write_replicas for bucket in kinds.values() for placement in bucket.placements}
+        return {member for group in groups if me in group for member in group}
+
+    def _keep_traces(self, notes: list[Traces]) -> None:
+        """Store other members' traces locally, because those members may be down after this node's next start."""
+        for traces in notes:
+            for bucket, trace in traces.buckets.items():
+                if self._note.covers(storage_key(0, bucket, b"")):
+                    self._traced.note(storage_key(0, bucket, b""), trace)
+
+    def _announce(self, lost: LostDisks) -> None:
+        if lost == self._announced:
+            return
+        self._announced, note, metadata = lost, self._note, self._view.metadata
+        notice = lost.notice(metadata)
+        note.affects_live_keys = bool(notice and lost.exposure(metadata).buckets)
+        if notice != note.notice:
+            note.notice = notice
+            if notice:
+                log.error("%s", notice)
+            else:
+                log.info("no longer withholding votes because of lost disks")

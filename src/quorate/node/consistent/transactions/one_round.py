@@ -1,0 +1,120 @@
+"""The coordinator's side of a commit whose keys are all in one replica group (`node.consistent.groups.commits`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base import limits
+from quorate.base.failure import Failure
+from quorate.base.feature_level import GROUPS_LEVEL
+from quorate.base.keyspace import bucket_name
+from quorate.dynamo.requests import PutResult
+from quorate.net.waits import pause
+from quorate.node.common.buckets.live_buckets import is_refusal
+from quorate.node.common.context import NodeContext
+from quorate.node.consistent.groups.commits import NEEDS_INTENTS
+from quorate.node.consistent.groups.service import Groups
+from quorate.node.consistent.transactions.steps import Answer, send
+from quorate.values.elements.changes import IF_UNCHANGED, adopts, is_long
+from quorate.values.intent_types import KeyName, Step
+from quorate.values.registers.completions import is_final
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import COMMIT_ALL, GUARD, CommitRequest, CommitResult, primary_of
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_GUARD: Final = Step(GUARD)
+_RETRY_MS: Final = 50
+_REFUSED_MAX: Final = 1_024
+
+
+class OneRoundCommits:
+    def __init__(
+        self,
+        node: NodeContext,
+        groups: Groups,
+        label: Callable[[PutRequest], tuple[PutRequest, Callable[[], None]]],
+        inquiry: Callable[[PutRequest], PutRequest],
+    ) -> None:
+        """`label` and `inquiry` are those of `values.transactions.protocol.Transactions`."""
+        self._node = node
+        self._groups = groups
+        self._label = label
+        self._inquiry = inquiry
+        self._refused: set[KeyName] = set()
+        """The primaries of commits that a leader has refused to do in one round. Their next attempt uses intents."""
+
+    def in_one_group(self, keys: list[KeyName]) -> bool:
+        node, found = self._node, set()
+        for name, key in keys:
+            bucket = node.view.bucket(name)
+            if not bucket.serialised or bucket.converting:
+                return False
+            found.add(self._groups.voters_of(node.place(bucket, name, key)[1]))
+        return len(found) == 1 and node.view.level >= GROUPS_LEVEL
+
+    def put_for(self, request: CommitRequest) -> PutRequest | None:
+        """The put that commits `request` in one round, or None if that needs intents."""
+        node = self._node
+        if node.view.level < GROUPS_LEVEL or len(request.writes) + len(request.reads) > limits.ONE_ROUND_KEYS_MAX:
+            return None
+        primary = primary_of(request.writes)
+        if self._refused and (primary.bucket, primary.key) in self._refused:
+            self._refused.remove((primary.bucket, primary.key))
+            return None
+        others = [write for write in request.writes if write is not primary]
+        others += [
+            PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=_GUARD) for key, seen in request.reads.items()
+        ]
+        for write in request.writes:
+            if write.changes and (is_long(write.changes) or adopts(write.changes)):
+                return None
+        if not self.in_one_group([(put.bucket, put.key) for put in [primary, *others]]):
+            return None
+        puts = _encode(others)
+        if len(puts) > min(limits.ONE_ROUND_WRITES_BYTES_MAX, node.ports.options.value_bytes_max):
+            return None
+        return replace(primary, step=Step(COMMIT_ALL, ticket=request.ticket, puts=puts))
+
+    async def commit(self, request: CommitRequest, put: PutRequest) -> CommitResult | Failure:
+        if put.delivery is not None:  # The caller has labelled the commit, and resolves an unknown outcome itself.
+            return self._result(request, put, await send(self._node, put))
+        put, close = self._label(put)
+        answer = await send(self._node, put)
+        if isinstance(answer, Failure) and answer.kind == "unknown":
+            answer = await self._resolved(put, answer)
+        close()
+        return self._result(request, put, answer)
+
+    async def _resolved(self, put: PutRequest, unknown: Failure) -> Answer:
+        """Ask the primary whether a commit that got no answer took effect."""
+        clock = self._node.ports.clock
+        ends_ms = clock.monotonic_ms() + limits.ISOLATED_MS_MAX
+        while clock.monotonic_ms() < ends_ms and not is_final(unknown):
+            await pause(self._node.ports, _RETRY_MS)
+            put = self._inquiry(put)
+            answer = await send(self._node, put)
+            if isinstance(answer, PutResult):
+                return answer
+            if answer.kind == "caller" or is_final(answer):
+                break
+        return unknown
+
+    def _result(self, request: CommitRequest, put: PutRequest, answer: Answer) -> CommitResult | Failure:
+        if isinstance(answer, Failure):
+            return CommitResult(False) if is_refusal(answer) else answer
+        if answer.done:
+            return CommitResult(True, [() if outcome is None else (outcome,) for outcome in answer.outcomes])
+        primary = (put.bucket, put.key)
+        if answer.outcomes == NEEDS_INTENTS.outcomes:
+            if len(self._refused) >= _REFUSED_MAX:
+                self._refused.clear()
+            self._refused.add(primary)
+            return CommitResult(False)
+        written = [(write.bucket, write.key) for write in request.writes]
+        keys = [primary, *[key for key in written if key != primary], *request.reads]
+        refused = [key for position, key in enumerate(keys) if position in answer.outcomes]
+        return CommitResult(False, refused=[(bucket_name(bucket), key) for bucket, key in refused])

@@ -1,0 +1,211 @@
+"""Finishes the transactions of coordinators that have died or are slow.
+
+An *intent* is a pending write, and a *commit record* in the transaction's *primary* key commits it
+(`values.transactions.protocol`).
+- If requests wait for an intent, their proposer asks the primary. Reads never abort a transaction: while it is open,
+  they get the old value. A write aborts it after a timeout, or if its coordinator is disconnected.
+- In the background, every replica resolves old intents in the same way, and removes old commit records.
+
+Both are safe at any time, because the primary decides. The timeouts only avoid disturbing a healthy coordinator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from quorate.base import limits
+from quorate.base.keyspace import split_storage_key
+from quorate.net.waits import Wait, concurrently, pause, run
+from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.consistent.lock_table import LockTable
+from quorate.node.consistent.transactions.backup_pause import BackupPause
+from quorate.node.consistent.transactions.steps import ask_primary, send_to_all
+from quorate.values.intent_types import CommitRecord, Intent, KeyName, Pending, Step
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.intents import Blocked
+from quorate.values.transactions.protocol import (
+    ABORT,
+    ABORTED,
+    APPLY,
+    CHECK,
+    COMMITTED,
+    DISCARD,
+    FORGET,
+    NO_VERSION,
+    OPEN,
+    RESERVE,
+)
+
+LOOK_INTERVAL_MS: Final = 1_000
+_ASK_AFTER_MS: Final = 4
+"""Wait this long before asking the primary, because a healthy coordinator usually resolves its intent sooner."""
+_ASK_INTERVAL_MS_MAX: Final = 50
+
+
+class Recovery:
+    def __init__(self, node: NodeContext, lock_table: LockTable, backup_pause: BackupPause) -> None:
+        self._node = node
+        self._lock_table = lock_table
+        self._ports = node.ports
+        self._backup_pause = backup_pause
+        self._open = node.storage.registers.open
+        self._unblocking: set[bytes] = set()
+        self._seen_ms: dict[tuple[bytes, int], float] = {}
+        """(storage key, transaction) → when the background check first saw its intent or commit record."""
+        lock_table.on_blocked = self._on_blocked
+
+    def start(self) -> None:
+        self._ports.scheduler.call_later(LOOK_INTERVAL_MS, lambda: run(self._look(), lambda _: self.start()))
+
+    async def finish(self, key: bytes, pending: Pending) -> bool:
+        """Resolve the intent and remove the commit records in a copy of `key`. If this returns False, retry later."""
+        return await self._backup_pause.outside(lambda: self._finish(key, pending))
+
+    async def resolve_intents_of(self, key: bytes, commit_records: Sequence[CommitRecord]) -> bool:
+        """Apply or discard the intents in the keys that these commit records list. If this returns False, retry later.
+
+        `key` is the primary that holds the commit records.
+        """
+
+        async def resolve() -> bool:
+            for commit_record in commit_records:
+                verdict = await self._verdict_on(key, commit_record)
+                if verdict is None:
+                    return False
+                if not await send_to_all(self._node, commit_record.keys, _resolution(commit_record, verdict)):
+                    return False
+            return True
+
+        return await self._backup_pause.outside(resolve)
+
+    # --- intents that block requests ---
+
+    def _on_blocked(self, key: bytes) -> None:
+        if key not in self._unblocking:
+            self._unblocking.add(key)
+            run(self._unblock(key), lambda _: self._unblocking.discard(key))
+
+    async def _unblock(self, key: bytes) -> None:
+        blocked, delay_ms = self._lock_table.blocked, _ASK_AFTER_MS
+        transaction, since_ms = -1, 0.0
+        while waiting := [one for one in blocked.get(key, ()) if not one.answered]:
+            intent: Intent = waiting[0].outcome.intent
+            if intent.transaction != transaction:
+                transaction, delay_ms = intent.transaction, _ASK_AFTER_MS
+                since_ms = self._seen_ms.get((key, transaction), self._ports.clock.monotonic_ms())
+            else:
+                met = [one for one in waiting if one.outcome.intent.transaction == transaction]
+                outcomes: list[Blocked] = [one.outcome for one in met]
+                waits_ms = [self._wait_ms(intent, one, since_ms) for one in met if one.outcome.before is None]
+                aborts = bool(waits_ms) and self._is_overdue(intent, since_ms, min(waits_ms))
+                verdict = await self._verdict(intent, ABORT if aborts else CHECK)
+                if verdict == OPEN:
+                    for one, outcome in zip(met, outcomes, strict=True):
+                        if outcome.before is not None:
+                            one.answer(outcome.before)
+                elif verdict is not None:
+                    await self._resolve_here(key, _resolution(intent, verdict))
+                delay_ms = min(2 * delay_ms, _ASK_INTERVAL_MS_MAX)
+            await pause(self._ports, delay_ms)
+        blocked.pop(key, None)
+
+    def _wait_ms(self, intent: Intent, write: WaitingRequest, since_ms: float) -> float:
+        """How long the blocked `write` waits before it aborts the transaction of `intent`. It must do so before it
+        times out."""
+        step = write.request.step if isinstance(write.request, PutRequest) else None
+        is_rival = step is not None and step.action == RESERVE
+        if is_rival and intent.patience_ms > limits.ISOLATED_MS_MAX:
+            return intent.patience_ms  # Wait the full time: if long transactions aborted each other, none might finish.
+        wait_ms = min(intent.patience_ms, limits.INTENT_WAIT_MS_MAX)
+        if is_rival:
+            return wait_ms
+        return min(wait_ms, self._lock_table.patient_until_ms(write, since_ms) - since_ms)
+
+    def _resolve_here(self, key: bytes, step: Step) -> Wait[Any]:
+        """Resolve an intent through this node's queue for the key, even if another node is now the proposer.
+
+        The blocked requests wait on this node, and only a step in its own queue wakes them.
+        """
+        request, timeout_ms = PutRequest(*_name(key), step=step), self._ports.options.request_timeout_ms
+        return Wait(lambda resume: self._node.queues.do(key, request, 0, timeout_ms, resume))
+
+    def _is_overdue(self, intent: Intent, since_ms: float, patience_ms: float) -> bool:
+        if not self._node.peers.connected(intent.coordinator):
+            return True
+        return self._ports.clock.monotonic_ms() - since_ms >= patience_ms
+
+    async def _verdict(self, intent: Intent, action: int) -> int | None:
+        if not self._node.view.bucket(intent.primary[0]).serialised:
+            # The primary's bucket has left `conflicts=none`. Every committed transaction was finished before that, so
+            # this intent can be discarded.
+            return ABORTED
+        return await ask_primary(self._node, intent, action)
+
+    async def _verdict_on(self, key: bytes, commit_record: CommitRecord) -> int | None:
+        """Ask the primary `key`, because this node's copy of its commit record may be an undecided proposal."""
+        return await self._verdict(Intent(commit_record.transaction, self._ports.number, _name(key), NO_VERSION), CHECK)
+
+    # --- the background check ---
+
+    async def _look(self) -> None:
+        now_ms, seen_ms = self._ports.clock.monotonic_ms(), self._seen_ms
+        self._seen_ms = {}
+        due: list[tuple[bytes, Pending, Pending]] = []
+        for key, pending in self._open.items():
+            transactions = [commit_record.transaction for commit_record in pending.commit_records]
+            for transaction in transactions + ([pending.intent.transaction] if pending.intent else []):
+                self._seen_ms[key, transaction] = seen_ms.get((key, transaction), now_ms)
+            overdue = self._overdue(key, pending, now_ms)
+            if overdue.intent is not None or overdue.commit_records:
+                due.append((key, pending, overdue))
+        for at in range(0, len(due), limits.FAN_OUT_REQUESTS_MAX):
+            chunk = due[at : at + limits.FAN_OUT_REQUESTS_MAX]
+            finished = await concurrently(self.finish(key, overdue) for key, _, overdue in chunk)
+            for (key, pending, overdue), done in zip(chunk, finished, strict=True):
+                # Remove the finished key from `_open`. A write of the key normally does that, but if this node's copy
+                # was merely outdated, no write may follow.
+                if done and overdue == pending and self._open.get(key) is pending:
+                    del self._open[key]
+
+    def _overdue(self, key: bytes, pending: Pending, now_ms: float) -> Pending:
+        intent = pending.intent
+        if intent is not None:
+            since_ms = self._seen_ms[key, intent.transaction]
+            if since_ms == now_ms or not self._is_overdue(intent, since_ms, intent.patience_ms + LOOK_INTERVAL_MS):
+                intent = None
+        old_ms = now_ms - limits.COMMIT_RECORD_KEPT_MS
+        return Pending(
+            intent, tuple([one for one in pending.commit_records if self._seen_ms[key, one.transaction] <= old_ms])
+        )
+
+    async def _finish(self, key: bytes, pending: Pending) -> bool:
+        done = True
+        if pending.intent is not None:
+            verdict = await self._verdict(pending.intent, ABORT)
+            done = verdict is not None and await self._send(key, _resolution(pending.intent, verdict))
+            self._ports.count("intents_recovered", int(done))
+        for commit_record in pending.commit_records:
+            done = done and await self._remove_commit_record(key, commit_record)
+        return done
+
+    async def _remove_commit_record(self, key: bytes, commit_record: CommitRecord) -> bool:
+        """Apply the intents that a commit record lists, and then remove the record."""
+        verdict = await self._verdict_on(key, commit_record)
+        if verdict != COMMITTED:
+            return verdict is not None
+        if not await send_to_all(self._node, commit_record.keys, Step(APPLY, commit_record.transaction)):
+            return False
+        return await self._send(key, Step(FORGET, finished=(commit_record.transaction,)))
+
+    async def _send(self, key: bytes, step: Step) -> bool:
+        return await send_to_all(self._node, [_name(key)], step)
+
+
+def _resolution(found: Intent | CommitRecord, verdict: int) -> Step:
+    return Step(APPLY if verdict == COMMITTED else DISCARD, found.transaction)
+
+
+def _name(key: bytes) -> KeyName:
+    return split_storage_key(key)[1:]

@@ -1,0 +1,211 @@
+"""A member's part in a snapshot (`interface.snapshots`): it pauses transactions, and serves a *pin*, a frozen view of
+its store.
+
+After a pause, the member *owes rest*: time without pauses, `SNAPSHOT_REST_FACTOR` times as long as the pause took. So
+exports cannot starve commits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
+
+from quorate.base.errors import Overloaded, StorageError
+from quorate.base.keyspace import storage_key
+from quorate.base.ports import Pin
+from quorate.dynamo.gossip.answers import Answers, GatherOperation, serve
+from quorate.interface.snapshots import (
+    CLOSE,
+    DRAIN,
+    FREEZE,
+    PIN,
+    RESUME,
+    SNAPSHOT_BYTES_MAX,
+    SNAPSHOT_LEASE_MS,
+    SNAPSHOT_PAUSE_MS_MAX,
+    SNAPSHOT_REST_FACTOR,
+    SNAPSHOT_ROWS_MAX,
+    SNAPSHOTS_MAX,
+    SNAPSHOTS_PER_BUCKET_MAX,
+)
+from quorate.net.messages import PeerMessage, Status
+from quorate.net.waits import Wait, run, together
+from quorate.node.common.context import NodeContext
+from quorate.node.consistent.transactions.backup_pause import BackupPause
+from quorate.node.consistent.transactions.messages import SnapshotRead, SnapshotReply, SnapshotRows, SnapshotStep
+from quorate.replica.pages.page_logs import LoggedPin
+
+_REST_OWED_MS_MAX: Final = 400
+"""A member accepts a new pause while it owes at most this much rest, so that simultaneous exports can all begin."""
+
+Question = SnapshotStep | SnapshotRead
+
+
+class _Share:
+    """This member's state for one snapshot."""
+
+    def __init__(self, number: int, bucket: bytes, heard: dict[int, int], used_ms: float) -> None:
+        self.number = number
+        self.bucket = bucket
+        self.heard = heard
+        """Member → how many network frames this node had received from it when the pause began."""
+        self.used_ms = used_ms
+        self.paused = True
+        self.had_room = False
+        """True if the disk has had free space at any time since the pause began."""
+        self.pin: Pin | None = None
+
+
+class SnapshotPins:
+    """Holds this member's pinned stores, and answers the steps and reads of snapshots."""
+
+    def __init__(self, node: NodeContext, pause: BackupPause) -> None:
+        self._node = node
+        self._ports = node.ports
+        self._pause = pause
+        self._shares: dict[int, _Share] = {}
+        self._rest_owed_ms = 0.0
+        self._rest_updated_ms = self._ports.clock.monotonic_ms()
+        serve(node.peers, SnapshotStep, self._answer)
+        serve(node.peers, SnapshotRead, self._answer)
+
+    def admits(self, stored: bytes) -> bool:
+        """True if this member has room for another snapshot of the bucket `stored`, and does not owe too much rest."""
+        self._update_rest()
+        alike = sum([share.bucket == stored for share in self._shares.values()])
+        has_room = len(self._shares) < SNAPSHOTS_MAX and alike < SNAPSHOTS_PER_BUCKET_MAX
+        return has_room and self._rest_owed_ms <= _REST_OWED_MS_MAX
+
+    async def ask(self, questions: Mapping[int, Callable[[int], Question]], timeout_ms: float) -> Answers:
+        """Send each member, which may be this one, its `question(id)`, and collect the answers."""
+        peers, own = self._node.peers, self._ports.number
+        others = [member for member in questions if member != own]
+
+        def ask_others(resume: Callable[[Answers], None]) -> None:
+            gather = GatherOperation(peers, timeout_ms + peers.patience_ms(others), resume)
+            gather.send({member: questions[member](gather.id) for member in others})
+
+        async def ask_self() -> Answers:
+            return {own: await self._answer(questions[own](0))} if own in questions else {}
+
+        waits: list[Wait[Answers]] = [Wait(ask_others), Wait(partial(run, ask_self()))]
+        theirs, mine = await together(waits)
+        return theirs | mine
+
+    async def _answer(self, message: Question) -> PeerMessage:
+        share = self._shares.get(message.snapshot)
+        if share is not None:
+            share.used_ms = self._ports.clock.monotonic_ms()
+        if isinstance(message, SnapshotRead):
+            return _read(None if share is None else share.pin, message)
+        if share is not None:
+            if message.stage == PIN and not await self._node.storage.tails.applied(share.bucket):
+                return SnapshotReply(message.id, Status.NOT_READY)
+            return self._step(share, message)
+        if message.stage != DRAIN:
+            return SnapshotReply(message.id, Status.ABSENT)
+        if not self.admits(message.bucket):
+            return SnapshotReply(message.id, Status.OVERLOADED)
+        self._begin(message.snapshot, message.bucket)
+        return SnapshotReply(message.id, Status.OK, await self._pause.drain_for(message.snapshot))
+
+    def _update_rest(self) -> None:
+        """Update the rest that this member owes for its pauses. Call this before a pause begins or ends."""
+        now_ms = self._ports.clock.monotonic_ms()
+        rate = SNAPSHOT_REST_FACTOR if any(share.paused for share in self._shares.values()) else -1
+        self._rest_owed_ms = max(0.0, self._rest_owed_ms + rate * (now_ms - self._rest_updated_ms))
+        self._rest_updated_ms = now_ms
+
+    def _begin(self, number: int, stored: bytes) -> None:
+        ports = self._ports
+        share = self._shares[number] = _Share(number, stored, self._heard(), ports.clock.monotonic_ms())
+        share.had_room = not self._node.read_only_mode.lacks_space
+
+        def look() -> None:
+            self._resume(share)
+            is_full = self._node.read_only_mode.lacks_space
+            share.had_room |= not is_full
+            is_used = share.pin is not None and ports.clock.monotonic_ms() - share.used_ms < SNAPSHOT_LEASE_MS
+            # Keep the pin while it is in use, unless the disk has filled up: a pin keeps old files from being deleted.
+            if is_used and not (is_full and share.had_room):
+                ports.scheduler.call_later(SNAPSHOT_PAUSE_MS_MAX, look)
+            elif self._shares.get(number) is share:
+                self._close(number)
+
+        ports.scheduler.call_later(SNAPSHOT_PAUSE_MS_MAX, look)
+
+    def _step(self, share: _Share, message: SnapshotStep) -> SnapshotReply:
+        if message.stage == CLOSE:
+            self._close(message.snapshot)
+        elif message.stage == RESUME:
+            has_held = self._has_held(share, message.members)
+            self._resume(share)
+            return SnapshotReply(message.id, Status.OK, has_held)
+        elif message.stage == FREEZE and share.paused:
+            self._pause.freeze_for(share.number)
+        elif message.stage == PIN and share.paused and share.pin is None:
+            return self._pin(share, message)
+        return SnapshotReply(message.id, Status.OK)
+
+    def _pin(self, share: _Share, message: SnapshotStep) -> SnapshotReply:
+        node = self._node
+        view, storage = node.view, node.storage
+        storage.commits.flush()
+        if not view.serves or node.read_only_mode.broken or storage.records.damage.lost_ranges:
+            return SnapshotReply(message.id, Status.NOT_READY)
+        try:
+            share.pin = LoggedPin(self._ports.engine.pin(), storage.pages.logs, storage.pages.cached)
+        except Overloaded:
+            return SnapshotReply(message.id, Status.OVERLOADED)
+        except StorageError:
+            return SnapshotReply(message.id, Status.FENCED)
+        partitions = range(view.ring.partitions)
+        abstains = [one for one in partitions if storage.registers.abstains(storage_key(one, message.bucket, b""))]
+        elsewhere = sorted({*abstains, *node.bootstrap.partitions})
+        if storage.emptied.version or storage.withheld.given_up:
+            elsewhere = list(partitions)
+        return SnapshotReply(message.id, Status.OK, True, view.version, abstains, elsewhere)
+
+    def _heard(self) -> dict[int, int]:
+        return {member: self._ports.transport.exchanged(member)[1] for member in self._node.view.other_numbers}
+
+    def _has_held(self, share: _Share, paused: list[int]) -> bool:
+        """True if no transaction can have run during the pause.
+
+        That requires that the pause is still in force, and that no member outside `paused` has sent anything since it
+        began.
+        """
+        if not share.paused:
+            return False
+        return all(member in paused or frames == share.heard.get(member) for member, frames in self._heard().items())
+
+    def _resume(self, share: _Share) -> None:
+        if share.paused:
+            self._update_rest()
+            share.paused = False
+            self._pause.end_for(share.number)
+
+    def _close(self, number: int) -> None:
+        self._resume(self._shares[number])
+        share = self._shares.pop(number)
+        if share.pin is not None:
+            share.pin.close()
+            share.pin = None
+
+
+def _read(pin: Pin | None, message: SnapshotRead) -> SnapshotRows:
+    if pin is None:
+        return SnapshotRows(message.id, Status.ABSENT)
+    rows: list[tuple[bytes, bytes]] = []
+    size_bytes = 0
+    try:
+        for start, end in message.spans:
+            for row in pin.scan(start, end):
+                rows.append(row)
+                size_bytes += len(row[0]) + len(row[1])
+                if len(rows) == SNAPSHOT_ROWS_MAX or size_bytes >= SNAPSHOT_BYTES_MAX:
+                    return SnapshotRows(message.id, Status.OK, rows, True)
+    except StorageError:
+        return SnapshotRows(message.id, Status.DAMAGED)
+    return SnapshotRows(message.id, Status.OK, rows)

@@ -1,0 +1,154 @@
+"""Opens the snapshots (`interface.snapshots`) that this node's clients ask for.
+
+Each member *pins* its store, which freezes a view of it. No step of a transaction may begin between the first pin and
+the last. So all members pause transactions before the first one pins, and resume only after the last one has. The
+snapshot fails if a member that has not paused sends anything to the others during the pause.
+
+A Chandy-Lamport snapshot would avoid the pause, but the transport may lose or reorder its marker messages.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from math import ceil
+from typing import Final
+
+from quorate.base.failure import Failure
+from quorate.base.keyspace import bucket_epoch_of, storage_key
+from quorate.base.limits import BACKUP_DRAIN_MS_MAX
+from quorate.dynamo.gossip.answers import Answers
+from quorate.interface.snapshots import (
+    CLOSE,
+    DRAIN,
+    FREEZE,
+    PIN,
+    RENEW,
+    RESUME,
+    SNAPSHOT_LEASE_MS,
+    SNAPSHOT_REST_FACTOR,
+    SNAPSHOTS_MAX,
+)
+from quorate.net.messages import Status
+from quorate.net.waits import run
+from quorate.node.common.context import NodeContext
+from quorate.node.consistent.transactions.backup_pause import BackupPause
+from quorate.node.consistent.transactions.messages import SnapshotStep
+from quorate.node.consistent.transactions.snapshot_pins import SnapshotPins
+from quorate.node.consistent.transactions.snapshot_reader import SnapshotReader
+from quorate.node.consistent.transactions.trace_survey import traces_of
+from quorate.values.registers.registers import is_majority
+
+_STEP_MS: Final = BACKUP_DRAIN_MS_MAX + 500
+_RENEW_MS: Final = SNAPSHOT_LEASE_MS / 6
+_BUSY: Final = "too many snapshots are being taken or read"
+_NOT_PAUSED: Final = "transactions could not be paused on all running members"
+_NO_RING: Final = Failure("unavailable", "this node does not know the cluster's buckets yet")
+
+
+class SnapshotService:
+    """Opens, renews and closes snapshots. `interface.snapshots.Snapshots` describes the methods."""
+
+    def __init__(self, node: NodeContext, pause: BackupPause) -> None:
+        self._node = node
+        self._ports = node.ports
+        self._view = node.view
+        self._pins = SnapshotPins(node, pause)
+        self._open: dict[int, SnapshotReader] = {}
+        self._used_ms: dict[int, float] = {}
+        self._rests_until_ms = float("-inf")
+
+    async def open(self, bucket: bytes) -> int | Failure:
+        view, clock = self._view, self._ports.clock
+        if not view.serves:
+            return _NO_RING
+        if not view.bucket(bucket).serialised:
+            return 0
+        began_ms = clock.monotonic_ms()
+        if began_ms < self._rests_until_ms or len(self._open) >= SNAPSHOTS_MAX:
+            return Failure("overloaded", _BUSY, [], ceil(min(max(self._rests_until_ms - began_ms, 1), 100)))
+        if not self._pins.admits(view.bucket_epochs.live(bucket)):
+            return Failure("overloaded", _BUSY, [], 100)
+        self._rests_until_ms = began_ms + 4 * _STEP_MS
+        number = 1 + self._ports.rng.below((1 << 63) - 1)
+        members = [self._ports.number, *filter(self._node.peers.usable, view.other_numbers)]
+        reader = await self._take(number, bucket, members)
+        now_ms = clock.monotonic_ms()
+        self._rests_until_ms = now_ms + SNAPSHOT_REST_FACTOR * (now_ms - began_ms)
+        if isinstance(reader, Failure):
+            self._tell(members, number, CLOSE)
+            return reader
+        self._open[number], self._used_ms[number] = reader, now_ms
+        self._ports.scheduler.call_later(_RENEW_MS, partial(self._renew, number))
+        return number
+
+    def find(self, bucket: bytes, number: int) -> SnapshotReader | None:
+        reader = self._open.get(number)
+        if reader is None or reader.bucket != bucket:
+            return None
+        self._used_ms[number] = self._ports.clock.monotonic_ms()
+        return reader
+
+    def close(self, bucket: bytes, number: int) -> None:
+        if self.find(bucket, number) is not None:
+            del self._used_ms[number]
+            self._tell(self._open.pop(number).members, number, CLOSE)
+
+    async def may_have_traces(self, bucket: bytes) -> bool:
+        node, view = self._node, self._view
+        if not view.serves:
+            return True
+        others = list(filter(node.peers.usable, view.other_numbers))
+        replies = await traces_of(node.peers, others)
+        stored, registers = view.bucket_epochs.live(bucket), node.storage.registers
+        notes = [registers.traced.traces(), *[reply.traces for reply in replies.values()]]
+        if any(stored in one.buckets or bucket_epoch_of(stored) < one.all_before for one in notes):
+            return True
+        whole = [member for member, reply in replies.items() if not reply.unfilled]
+        if not (node.bootstrap.partitions or registers.abstains(storage_key(0, stored, b""))):
+            whole.append(self._ports.number)
+        return not all(is_majority(one.sides or (one.write_replicas,), whole) for one in view.bucket(bucket).placements)
+
+    async def _take(self, number: int, bucket: bytes, members: list[int]) -> SnapshotReader | Failure:
+        view, failure = self._view, self._node.peers.failure
+        version, stored = view.version, view.bucket_epochs.live(bucket)
+        drained = await self._step(members, number, DRAIN, stored)
+        if any(reply.status == Status.OVERLOADED for reply in drained.values()):
+            return Failure("overloaded", _BUSY, [], 1_000)
+        paused = sorted(drained)
+        if not all(reply.done for reply in drained.values()):
+            frozen = await self._step(paused, number, FREEZE)
+            if missing := [member for member in paused if member not in frozen]:
+                return failure("unavailable", _NOT_PAUSED, missing)
+        # Expiry is judged by this time, so read it before pinning. With a later time, a key could seem expired although
+        # its TTL was extended after the pin.
+        now_ms = self._ports.clock.wall_ms()
+        pinned = await self._step(paused, number, PIN, stored)
+        resumed = await self._step(members, number, RESUME, paused=paused)
+        if not all(member in resumed and resumed[member].done for member in paused):
+            return failure("unavailable", _NOT_PAUSED, [one for one in view.other_numbers if one not in resumed])
+        if any(reply.status == Status.OVERLOADED for reply in pinned.values()):
+            return Failure("overloaded", _BUSY, [], 1_000)
+        pinned = {member: reply for member, reply in pinned.items() if reply.done}
+        if any(one != version for one in [view.version, *[reply.ring_version for reply in pinned.values()]]):
+            return Failure("unavailable", "the ring has changed during the snapshot")
+        reader = SnapshotReader(self._node, self._pins, number, bucket, pinned, now_ms)
+        return reader.uncovered() or reader
+
+    async def _step(
+        self, members: list[int], number: int, stage: int, stored: bytes = b"", paused: list[int] | None = None
+    ) -> Answers:
+        step = partial(SnapshotStep, snapshot=number, stage=stage, bucket=stored, members=paused or [])
+        return await self._pins.ask(dict.fromkeys(members, step), _STEP_MS)
+
+    def _tell(self, members: list[int], number: int, stage: int) -> None:
+        run(self._step(members, number, stage))
+
+    def _renew(self, number: int) -> None:
+        reader = self._open.get(number)
+        if reader is None:
+            return
+        if self._ports.clock.monotonic_ms() - self._used_ms[number] >= SNAPSHOT_LEASE_MS:
+            self.close(reader.bucket, number)
+        else:
+            self._tell(reader.members, number, RENEW)
+            self._ports.scheduler.call_later(_RENEW_MS, partial(self._renew, number))

@@ -1,0 +1,44 @@
+"""Gives a transaction this node's own copy of a key, without asking other replicas.
+
+Such a *speculative read* may return an outdated value, or a proposal that is never decided. That is safe, because a
+commit succeeds only if every key has the version that the transaction has seen, and a version names one value.
+"""
+
+from __future__ import annotations
+
+from quorate.base.errors import Overloaded, StorageError
+from quorate.base.keyspace import key_hash, storage_key
+from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
+from quorate.dynamo.requests import GetResult
+from quorate.node.common.context import NodeContext
+from quorate.node.consistent.groups.service import Groups
+from quorate.values.expiry.key_epochs import has_expired
+from quorate.values.intent_types import KeyName
+from quorate.values.plain.results import got
+from quorate.values.registers.register_types import NO_BALLOT
+
+
+def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetResult | None:
+    """Read the local copy of a key. Return None if the copy is large, unusable or likely to be stale.
+
+    `name` is (bucket, key), and the bucket's name includes its epoch (`metadata.bucket_epochs`).
+    """
+    view, registers = node.view, node.storage.registers
+    bucket = view.bucket(name[0])
+    partition, placement = node.place(bucket, *name)
+    if not (view.serves and bucket.serialised and placement.coordinates) or node.read_only_mode.reason:
+        return None
+    key = storage_key(partition, *name)
+    if key in registers.syncing or registers.doubts(key):
+        return None
+    try:
+        held = groups.latest(placement, key)
+    except (StorageError, Overloaded):
+        return None
+    register, now_ms = held.register, node.ports.clock.wall_ms()
+    if register is not None:
+        intent = None if register.pending is None else register.pending.intent
+        will_change = (intent is not None and bool(intent.write)) or has_expired(register, now_ms)
+        if will_change or register.ballot == NO_BALLOT or len(held.body) > CLIENT_UNCOUNTED_BYTES:
+            return None
+    return got(register, key_hash(key), now_ms)

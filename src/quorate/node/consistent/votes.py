@@ -1,0 +1,212 @@
+"""Stops a node from voting on *registers* (`conflicts=none` keys) while it may have forgotten its Paxos state.
+
+A node forgets votes if its disk is lost or restored, if the power fails before a sync, or if a record or promise is
+damaged. Syncing every vote would not help: a recent snapshot of a running node looks exactly like a disk after a power
+failure. Asking the peers would not help either: only its proposer knows about a promise that was in flight.
+
+So the node *abstains* until two things have happened, in this order:
+
+1. The ring has a newer version than any under which the node can have voted. Votes of different versions never count
+   together, so the forgotten ones are void. The node requests a new version if necessary.
+2. The node has every decided value again: it has bootstrapped, and has received its groups' tails from their leaders.
+
+A store that may have been restored from a backup also abstains, until its peers have ruled that out. If several
+replicas have lost their disks, they keep abstaining where they could show half a transaction
+(`node.consistent.transactions.emptied_check`). The founders of a new cluster have nothing to forget.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.base.feature_level import GROUPS_LEVEL
+from quorate.base.ports import Space
+from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.paxos.ledger import Memory
+from quorate.node.common.context import NodeContext
+from quorate.node.common.introductions.messages import StoreState
+from quorate.node.common.ring.decisions import RingDecisions
+from quorate.node.consistent.messages import Renewal
+from quorate.storage.documents import load_number, save_number
+
+log = logging.getLogger(__name__)
+
+FORGOTTEN_KEY: Final = b"forgotten register votes"
+CHECK_INTERVAL_MS: Final = 100.0
+RENEWAL_INTERVAL_MS: Final = 2_000.0
+_EVERY_VERSION: Final = -1
+_END: Final = b"\xff\xff\xff"
+
+
+class RegisterVotes:
+    def __init__(self, node: NodeContext, decisions: RingDecisions) -> None:
+        storage = node.storage
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._rings = node.rings
+        self._bootstrap = node.bootstrap
+        self._decisions = decisions
+        self._asked_ms = -RENEWAL_INTERVAL_MS
+        self._looking = False
+        self._may_be_new = False
+        """True if the store started empty, so this node may be founding a new cluster."""
+        self._has_founded = False
+        self._met: set[int] = set()
+        self._forgotten: int | None = load_number(node.ports.engine, FORGOTTEN_KEY, _EVERY_VERSION)
+        """The newest ring version whose votes this node may have forgotten; None if it remembers all."""
+        self._damaged: dict[int, bool] | None = None
+        """The partitions to bootstrap again, if damaged records are the only reason to abstain. None means all."""
+        self._promises = storage.registers.promises
+        self._tails = storage.tails
+        self._withheld = storage.withheld
+        self._emptied = storage.emptied
+        self._emptied.votes_forgotten = self._has_forgotten
+        storage.registers.abstains = self.abstains
+        storage.registers.has_forgotten = self._abstains_on_all
+        storage.registers.on_damaged = self._on_damaged
+        node.rings.on_forgotten.append(self.forget)
+        node.peers.dispatch.register({Renewal: self._on_renewal})
+
+    def start(self) -> None:
+        """Begin to abstain if this store may have lost writes. Raises `StorageError`."""
+        engine = self._ports.engine
+        lost_memory = self._rings.chain.memory is Memory.LOST
+        # Only an empty store counts as new. If a new cluster is formed from copied stores, they may have been copied at
+        # different moments, and disagree.
+        self._may_be_new = lost_memory and next(engine.scan(Space.DATA, b"", _END), None) is None
+        if self._may_be_new and self._ports.options.anti_entropy_interval_ms > 0:
+            self._emptied.begin()
+        if lost_memory or engine.report.may_have_lost_writes or self._promises.damaged or self._tails.damaged:
+            self._forget_all()
+        elif self._forgotten is not None:
+            self._check()
+
+    def forget(self) -> None:
+        """Abstain on all registers, because this store has forgotten votes. Raises `StorageError`."""
+        self._may_be_new = False
+        self._forget_all()
+
+    def on_peer_state(self, peer: int, state: StoreState) -> None:
+        """A founder that meets a peer with data has lost a disk, or came late. It may have forgotten a group's
+        entries."""
+        is_first, view = peer not in self._met, self._view
+        self._met.add(peer)
+        if is_first and not state.empty and view.level >= GROUPS_LEVEL and view.has_registers:
+            self._may_be_new = False
+            if self._has_founded:
+                self._has_founded = False
+                try:
+                    self._forget_all()
+                except StorageError as error:
+                    log.debug("the disk has failed, so the node is read-only and keeps abstaining (%s)", error)
+
+    def _forget_all(self) -> None:
+        if self._ports.options.anti_entropy_interval_ms <= 0:
+            return  # Without anti-entropy the node could never recover, so it serves what it has.
+        self._damaged = None
+        self._abstain()
+
+    def _on_damaged(self, key: bytes) -> None:
+        """Abstain, and bootstrap the key's partition again, because its record is damaged. Raises `StorageError`."""
+        if len(self._view.bucket_of(key).placement_of(key).all_replicas) == 1:
+            return  # No other replica can restore the key, so abstaining would only block other keys.
+        self._may_be_new = False
+        if self._ports.options.anti_entropy_interval_ms <= 0:
+            return
+        if self._forgotten is None:
+            self._damaged = {}
+        if self._damaged is not None:
+            self._damaged[key[0] << 8 | key[1]] = True
+        self._abstain()
+
+    def _abstain(self) -> None:
+        self._note(_EVERY_VERSION)
+        if not self._looking:
+            self._check()
+
+    def abstains(self, key: bytes) -> bool:
+        """True if this node may have forgotten a promise or an accepted value of the register `key`."""
+        if self._abstains_on_all() or (self._tails.forgot and self._tails.may_lack(key)):
+            return True
+        if self._withheld.given_up and self._withheld.holds(key):
+            return True
+        if self._emptied.version and not self._rings.founded and self._emptied.covers(key):
+            return True
+        partitions = self._bootstrap.partitions
+        return bool(partitions) and key[0] << 8 | key[1] in partitions and self._view.bucket_of(key).n > 1
+
+    def _abstains_on_all(self) -> bool:
+        return (self._forgotten is not None and not self._is_new()) or self._rings.chain.doubted
+
+    def _has_forgotten(self) -> bool:
+        return self._forgotten is not None
+
+    def _is_new(self) -> bool:
+        """True if this node has just founded the cluster, and so had no votes to forget."""
+        return self._may_be_new and self._rings.founded
+
+    def _note(self, version: int | None) -> None:
+        """Persist `version` as `_forgotten`. If this raises `StorageError`, the node keeps abstaining."""
+        if version == _EVERY_VERSION:
+            self._forgotten = version
+        save_number(self._ports.engine, FORGOTTEN_KEY, version)
+        self._forgotten = version
+
+    def _check(self) -> None:
+        """Advance the recovery, and check again later until it is finished."""
+        self._looking = self._forgotten is not None
+        if self._forgotten is None:
+            return
+        self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._check)
+        if self._view.serves:
+            try:
+                self._advance()
+            except StorageError as error:
+                log.debug("the disk has failed, so the node is read-only and keeps abstaining (%s)", error)
+
+    def _advance(self) -> None:
+        """Take the next step towards voting again, if it is possible now. Raises `StorageError`."""
+        assert self._forgotten is not None, "this is asked while votes are forgotten"
+        version = self._view.version
+        if self._is_new() or not self._view.has_registers:
+            self._has_founded, self._may_be_new = self._is_new(), False
+            self._note(None)
+        elif self._forgotten == _EVERY_VERSION:
+            self._note(version)
+        elif version > self._forgotten:
+            self._bootstrap.begin(self._damaged)
+            if self._damaged is None and self._view.level >= GROUPS_LEVEL:
+                self._tails.set_forgot(self._forgotten)
+            self._note(None)
+            log.info("this node will vote on keys of conflicts=none buckets again after it has bootstrapped")
+        else:
+            self._renew(version)
+
+    def _renew(self, version: int) -> None:
+        """Propose a new ring version. If that fails, ask another member to propose it, a different one each time."""
+        now_ms = self._ports.clock.monotonic_ms()
+        if now_ms - self._asked_ms < RENEWAL_INTERVAL_MS:
+            return
+        self._asked_ms = now_ms
+
+        def decided(failure: Failure | None) -> None:
+            others = [member for member in self._view.other_numbers if self._peers.usable(member)]
+            if failure is not None and others:
+                self._peers.send(others[self._peers.requests.next_rotation() % len(others)], Renewal(version))
+
+        self._decisions.decide(_renewed, decided)
+
+    def _on_renewal(self, member: int, message: Renewal, age_ms: float) -> None:
+        """Propose a new ring version for a member that abstains until there is one."""
+        if message.ring_version == self._view.version and not self._decisions.deciding:
+            self._decisions.decide(_renewed, lambda failure: None)
+
+
+def _renewed(present: ClusterMetadata) -> ClusterMetadata:
+    return replace(present, ring=replace(present.ring, version=present.ring.version + 1))

@@ -1,0 +1,303 @@
+"""Wakes the nodes whose clients wait for a key of a `conflicts=none` bucket to change.
+
+A node sends a *watch*, a request to be woken, to the leader of the key's group. The watch
+names the version that the node has read, so a write between the read and the watch is not missed.
+
+The replica wakes one watch at a time, starting with the oldest client. It wakes the next when the woken node renews or
+closes its watch. So clients of different nodes are served in order of arrival, and do not race.
+
+Watches live only in memory, and their messages are not repeated. A watching node therefore also reads the key every
+`WATCH_RENEWAL_MS`, so a lost watch only delays its client.
+
+In Redis, a blocked pop has happened when the push is acknowledged. So a node that has pushed asks the replica to wait
+for the woken clients, and only then replies. It asks only about *awaited* keys, which the watching nodes announce to
+all members. The leader cannot do the waiting, because the pushing transaction holds locks that the pop needs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import islice
+from typing import Final, NamedTuple
+
+from quorate.base import limits
+from quorate.base.errors import Overloaded, StorageError
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
+from quorate.base.keyspace import storage_key
+from quorate.dynamo.gossip.answers import answer
+from quorate.dynamo.versions.record_types import Context, VersionVector
+from quorate.dynamo.versions.version_vectors import descends
+from quorate.net.waits import Wait, together
+from quorate.node.common.context import NodeContext
+from quorate.node.consistent.groups.service import Groups
+from quorate.node.consistent.messages import AwaitWaiters, KeyAwaited, KeyChanged, WaitersServed, WatchKey
+from quorate.values.expiry.key_epochs import holds_values
+from quorate.values.intent_types import KeyName
+from quorate.values.registers.register_types import Register
+
+_KEPT_MS: Final = 5 * limits.WATCH_RENEWAL_MS
+"""A replica drops a watch that was not renewed for this long. An awaited key is announced at this interval, and counts
+as awaited for twice as long."""
+_Id = tuple[int, int]
+"""Identifies a watch: the watching member, and the number that this member gave the watch."""
+_Reply = Callable[[None], None]
+
+
+class Watches:
+    """The watches that this node has opened."""
+
+    def __init__(self, node: NodeContext, groups: Groups) -> None:
+        self._node = node
+        self._groups = groups
+        self._watchers = _Watchers(node, self, groups)
+        self._awaited: dict[KeyName, float] = {}
+        """The awaited keys, with the time of their last announcement, oldest first."""
+        self._open: dict[int, _Watch] = {}
+        self._last = 0
+        dispatch = node.peers.dispatch
+        dispatch.register({WatchKey: self._watchers.on_watch, KeyChanged: self.on_changed})
+        dispatch.register({KeyAwaited: self._on_awaited, AwaitWaiters: self._on_ask, WaitersServed: dispatch.on_reply})
+
+    def open(self, key: KeyName, wake: Callable[[], None]) -> _Watch:
+        self._last += 1
+        watch = self._open[self._last] = _Watch(self, self._last, key, wake)
+        return watch
+
+    def on_disconnected(self, member: int) -> None:
+        """Wake the watches that `member` held. Their clients read again, and then watch at another replica."""
+        for watch in [watch for watch in self._open.values() if watch.replica == member]:
+            self._node.ports.scheduler.call_soon(watch.wake)
+
+    def send(self, watch: _Watch, seen: Context | None, since_ms: int) -> None:
+        """Renew a watch, or close it if `seen` is None."""
+        key, replica = self._locate(watch.key)
+        replica = 0 if seen is None else replica
+        if since_ms:
+            self._announce(watch.key)
+        if watch.replica != replica:
+            self._send(watch.replica, WatchKey(watch.number, key))
+        watch.replica = replica
+        self._send(replica, WatchKey(watch.number, key, seen, since_ms))
+        if seen is None:
+            self._open.pop(watch.number, None)
+
+    def is_awaited(self, key: KeyName) -> bool:
+        return key in self._awaited and self._age_ms(key) < 2 * _KEPT_MS
+
+    async def await_waiters(self, keys: Sequence[KeyName]) -> None:
+        await together(self._waiters_of(*self._locate(key)) for key in keys[: limits.FAN_OUT_REQUESTS_MAX])
+
+    def _waiters_of(self, key: bytes, replica: int) -> Wait[None]:
+        if replica in (0, self._node.ports.number):
+            return Wait(partial(self._watchers.when_served, key))
+        return answer(self._node.peers, replica, lambda number: AwaitWaiters(number, key), limits.PUSH_WAIT_MS)
+
+    def _on_ask(self, member: int, message: AwaitWaiters, age_ms: float) -> None:
+        def reply(_: None) -> None:
+            self._node.peers.send(member, WaitersServed(message.id))
+
+        self._watchers.when_served(message.key, reply)
+
+    def _locate(self, name: KeyName) -> tuple[bytes, int]:
+        """Return a key's storage key, and the replica that keeps its watches; 0 if none is usable."""
+        node, (bucket, key) = self._node, name
+        partition, placement = node.place(node.view.bucket(bucket), bucket, key)
+        replica = self._groups.leader_of(placement)
+        return storage_key(partition, node.view.bucket_epochs.live(bucket), key), replica
+
+    def _announce(self, key: KeyName) -> None:
+        node = self._node
+        if node.view.level > FEATURE_LEVEL_MIN and not (key in self._awaited and self._age_ms(key) < _KEPT_MS):
+            message = KeyAwaited(*key)
+            self._on_awaited(node.ports.number, message, 0.0)
+            for member in filter(node.peers.connected, node.view.other_numbers):
+                node.peers.send(member, message)
+
+    def _on_awaited(self, member: int, message: KeyAwaited, age_ms: float) -> None:
+        key, awaited = (message.bucket, message.key), self._awaited
+        awaited.pop(key, None)
+        for oldest in list(islice(awaited, 2)):  # Dropping two for each new key lets the table shrink.
+            if len(awaited) >= limits.WATCHES_MAX or not self.is_awaited(oldest):
+                del awaited[oldest]
+        awaited[key] = self._node.ports.clock.monotonic_ms()
+
+    def _age_ms(self, key: KeyName) -> float:
+        return self._node.ports.clock.monotonic_ms() - self._awaited[key]
+
+    def _send(self, member: int, message: WatchKey) -> None:
+        if member == self._node.ports.number:
+            self._watchers.on_watch(member, message, 0.0)
+        elif member:
+            self._node.peers.send(member, message)
+
+    def on_changed(self, member: int, message: KeyChanged, age_ms: float) -> None:
+        watch = self._open.get(message.number)
+        if watch is not None:
+            watch.wake()
+
+
+class _Watch:
+    """One watch that this node has opened. Implements `values.transactions.protocol.Watch`."""
+
+    def __init__(self, watches: Watches, number: int, key: KeyName, wake: Callable[[], None]) -> None:
+        self._watches = watches
+        self.number = number
+        self.key = key
+        self.wake = wake
+        self.replica = 0
+        """The replica that holds this watch; 0 if none does."""
+
+    def wait(self, seen: Context, since_ms: int) -> None:
+        self._watches.send(self, seen, since_ms)
+
+    def close(self) -> None:
+        self._watches.send(self, None, 0)
+
+
+class _Entry(NamedTuple):
+    seen: Context
+    since_ms: int
+    renewed_ms: float
+    saw_nothing: bool = False
+    """True if the key is known to have been absent in the version `seen`."""
+
+
+class _Watchers:
+    """The watches that this node keeps as a replica."""
+
+    def __init__(self, node: NodeContext, own: Watches, groups: Groups) -> None:
+        self._node = node
+        self._ports = node.ports
+        self._own = own
+        self._groups = groups
+        self._entries: dict[bytes, dict[_Id, _Entry]] = {}
+        """Storage key → the watches on that key."""
+        self._count = 0
+        self._woken: dict[bytes, _Id] = {}
+        """Storage key → the watch that was woken last, until its node responds or times out."""
+        self._pushes: dict[bytes, dict[_Reply, VersionVector | None]] = {}
+        """Storage key → the replies that wait for its watches, each with the version that these must have read. It is
+        None while the push may still be an intent."""
+        self._due: set[bytes] = set()
+        self._sweeps = False
+        registers = node.storage.registers
+        registers.watched, registers.on_watched = self._entries, self.check_soon
+
+    def on_watch(self, member: int, message: WatchKey, age_ms: float) -> None:
+        key, watch = message.key, (member, message.number)
+        self._drop(key, watch)
+        if self._woken.get(key) == watch:
+            del self._woken[key]
+        elif message.seen is None and key not in self._pushes:
+            return
+        if message.seen is not None and self._count < limits.WATCHES_MAX:
+            entry = _Entry(message.seen, message.since_ms, self._ports.clock.monotonic_ms())
+            self._entries.setdefault(key, {})[watch] = entry
+            self._count += 1
+            self._sweep_later()
+        self.check_soon(key)
+
+    def when_served(self, key: bytes, reply: _Reply) -> None:
+        """Call `reply` when no blocked pop is behind the key's current version, or after `PUSH_WAIT_MS`."""
+        if key in self._entries or key in self._woken:
+            self._pushes.setdefault(key, {})[reply] = None
+            self._ports.scheduler.call_later(limits.PUSH_WAIT_MS, partial(self._release, key, reply))
+            self.check_soon(key)
+        else:
+            reply(None)
+
+    def _release(self, key: bytes, reply: _Reply) -> None:
+        pushes = self._pushes.get(key, {})
+        if reply in pushes:
+            del pushes[reply]
+            if not pushes:
+                del self._pushes[key]
+            self._ports.scheduler.call_soon(partial(reply, None))
+
+    def _release_served(self, key: bytes, register: Register | None) -> None:
+        pops = [entry.seen.clock for entry in self._entries.get(key, {}).values() if entry.since_ms]
+        has_intent = register is not None and register.pending is not None and register.pending.intent is not None
+        pushes = self._pushes[key]
+        for reply in list(pushes):
+            if pushes[reply] is None and not has_intent:
+                pushes[reply] = {} if register is None else register.clock
+            pushed = pushes[reply]
+            if key not in self._woken and all(pushed is not None and descends(seen, pushed) for seen in pops):
+                self._release(key, reply)
+
+    def _drop(self, key: bytes, watch: _Id) -> None:
+        entries = self._entries.get(key, {})
+        if entries.pop(watch, None) is not None:
+            self._count -= 1
+            if not entries:
+                del self._entries[key]
+
+    def check_soon(self, key: bytes) -> None:
+        """Check the key's watches once the queued writes are stored, so that a woken client can read the new value."""
+        if (key in self._entries or key in self._pushes) and key not in self._due:
+            self._due.add(key)
+            self._node.storage.commits.wait(False, self._check, key)
+
+    def _check(self, key: bytes, written: bool) -> None:
+        self._due.discard(key)
+        try:
+            register = self._groups.latest(self._node.view.placement_of(key), key).register
+        except (StorageError, Overloaded):
+            return
+        if register is None or not (holds_values(register) or register.pending):
+            self._skip_absence(key, {} if register is None else register.clock)
+        if key in self._pushes:
+            self._release_served(key, register)
+        if register is None:
+            return
+        entries = self._entries.get(key, {})
+        behind = [
+            (one.since_ms, watch) for watch, one in entries.items() if not descends(one.seen.clock, register.clock)
+        ]
+        for since_ms, watch in sorted(behind):
+            if since_ms and key in self._woken:
+                break
+            self._drop(key, watch)
+            if since_ms:
+                self._await_response(key, watch)
+            self._groups.update_follower(key, watch[0])
+            self._wake(*watch)
+
+    def _skip_absence(self, key: bytes, clock: VersionVector) -> None:
+        """Let the clients that found the key absent sleep on, because another has emptied it again."""
+        entries = self._entries.get(key, {})
+        for watch, one in entries.items():
+            if one.saw_nothing or one.seen.clock == clock:
+                entries[watch] = _Entry(Context(clock), one.since_ms, one.renewed_ms, True)
+
+    def _await_response(self, key: bytes, watch: _Id) -> None:
+        def on_time() -> None:
+            if self._woken.get(key) is watch:
+                del self._woken[key]
+                self.check_soon(key)
+
+        self._woken[key] = watch
+        distance_ms = 4 * self._node.peers.patience_ms(watch[:1])
+        self._ports.scheduler.call_later(limits.WATCH_WAKE_MS + distance_ms, on_time)
+
+    def _wake(self, member: int, number: int) -> None:
+        message = KeyChanged(number)
+        if member == self._ports.number:
+            self._ports.scheduler.call_soon(lambda: self._own.on_changed(member, message, 0.0))
+        else:
+            self._node.peers.send(member, message)
+
+    def _sweep_later(self) -> None:
+        if self._entries and not self._sweeps:
+            self._sweeps = True
+            self._ports.scheduler.call_later(_KEPT_MS, self._sweep)
+
+    def _sweep(self) -> None:
+        """Drop the watches that were not renewed in time, as their nodes have probably stopped."""
+        self._sweeps = False
+        oldest_ms = self._ports.clock.monotonic_ms() - _KEPT_MS
+        for key, entries in list(self._entries.items()):
+            for watch in [watch for watch, entry in entries.items() if entry.renewed_ms < oldest_ms]:
+                self._drop(key, watch)
+        self._sweep_later()

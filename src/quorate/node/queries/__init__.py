@@ -1,0 +1,1 @@
+"""Finds keys without knowing their names: `listing`, the `indexes` that build on it, and `notifications` of changes."""

@@ -1,0 +1,132 @@
+"""The *backfill* indexes records that are older than their index, and removes the rows of dropped indexes.
+
+A *build* is this node's copy of one index. Each step reads records and writes their rows in one iteration of the event
+loop, so no other write comes in between. A record that is still queued for writing is indexed when it is written.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import bucket_prefixes, prefix_end
+from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
+from quorate.base.ports import Space, WriteOperation
+from quorate.net.waits import admission, pause, run
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.queries.indexes.builds import BUILD_BYTES, DONE, ROWS, Build
+from quorate.node.queries.indexes.entries import IndexEntries
+
+log = logging.getLogger(__name__)
+
+RECORDS_PER_OPERATION: Final = 16
+"""This many records count as one operation for the rate limit of background work."""
+REMOVED_ROWS_MAX: Final = 256
+RETRY_MS: Final = 5_000
+
+
+class Backfill(Component):
+    """A node's background task that builds indexes. It runs only while there is work."""
+
+    def __init__(self, node: NodeContext, entries: IndexEntries) -> None:
+        super().__init__(node)
+        self._entries = entries
+        self._running = self._again = self._stopped = False
+        entries.on_work = self.wake
+
+    def start(self) -> None:
+        """Resume the work that was left when the node stopped. Raises `StorageError`."""
+        if self._entries.builds or self._first_row(ROWS):
+            self.wake()
+
+    def stop(self) -> None:
+        self._stopped = True
+
+    def wake(self) -> None:
+        self._again = True
+        if not self._running:
+            self._running = True
+            run(self._work())
+
+    async def _work(self) -> None:
+        await pause(self._ports, 0)
+        while self._again and not self._stopped:
+            self._again = False
+            if not await self._round():
+                self._again = True
+                await pause(self._ports, RETRY_MS)
+        self._running = False
+
+    async def _round(self) -> bool:
+        """Advance all builds in turn, so that a large bucket does not delay a small one. False means retry later."""
+        failed: list[Build] = []
+        while builds := [one for one in self._entries.builds.values() if one.position != DONE and one not in failed]:
+            for build in builds:
+                if not await self._admitted():
+                    return False
+                try:
+                    if self._entries.builds.get(build.index.id) is build:
+                        self._advance(build)
+                except StorageError as error:
+                    log.error("cannot build index '%s' of bucket %r yet: %s", build.index.name, build.bucket, error)
+                    self._node.storage.pages.restore(error)
+                    failed.append(build)
+        try:
+            return await self._remove_abandoned() and not failed
+        except StorageError as error:
+            log.error("cannot remove the entries of a dropped index: %s", error)
+            return False
+
+    async def _admitted(self) -> bool:
+        """Wait until the rate limit admits one step. Returns False if this node must not write."""
+        await admission(self._ports, self._node.load.background, max(1, SCAN_CHUNK_RECORDS // RECORDS_PER_OPERATION))
+        await pause(self._ports, 0)
+        return not self._stopped and not self._node.read_only_mode.reason
+
+    def _advance(self, build: Build) -> None:
+        batch: list[WriteOperation] = []
+        position, size_bytes = DONE, 0
+        for count, (key, stored) in enumerate(self._walk(build)):
+            if count >= SCAN_CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
+                position = key
+                break
+            if stored is not None:
+                size_bytes += len(stored)
+                batch += self._entries.changes([build], key, stored)
+        self._entries.write([*batch, build.moved_to(position)])
+        if position == DONE:
+            log.info("built index '%s' of bucket '%s'", build.index.name, build.bucket.decode(errors="replace"))
+
+    def _walk(self, build: Build) -> Iterator[tuple[bytes, bytes | None]]:
+        """Yield (storage key, record) for the bucket's records, from where the build has stopped.
+
+        Each partition starts with an extra (position, None), so that empty partitions count towards a step's limit too.
+        """
+        partitions = self._node.view.ring.partitions
+        for partition in range(build.partitions_done(partitions), partitions):
+            yield max(build.position, partition.to_bytes(2, "big")), None
+            for prefix in bucket_prefixes(partition, build.bucket):
+                begin, end = max(prefix, build.position), prefix_end(prefix)
+                if begin < end:
+                    yield from self._ports.engine.scan(Space.DATA, begin, end)
+
+    async def _remove_abandoned(self) -> bool:
+        """Delete the rows of dropped indexes, until `wake` is called. Returns False if the node must not write."""
+        start = ROWS
+        while not self._again and (row := self._first_row(start)):
+            prefix = row[: len(ROWS) + BUILD_BYTES]
+            start = prefix_end(prefix)
+            if not any(build.prefix == prefix for build in self._entries.builds.values()):
+                rows = [key for key, _ in islice(self._ports.engine.scan(Space.META, row, start), REMOVED_ROWS_MAX)]
+                self._entries.write([(Space.META, key, None) for key in rows])
+                start = rows[-1]
+            if not await self._admitted():
+                return False
+        return True
+
+    def _first_row(self, start: bytes) -> bytes:
+        return next(iter(self._ports.engine.scan(Space.META, start, prefix_end(ROWS))), (b"", b""))[0]

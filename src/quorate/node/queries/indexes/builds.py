@@ -1,0 +1,54 @@
+"""A *build* is this node's local copy of one index or change feed.
+
+Its rows are in the engine's META space, which backups and hash trees leave out. Their keys begin with the build's
+number. To rebuild an index, a node takes a new number, and removes the old number's rows in the background.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from xxhash import xxh3_64_digest
+
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Space, WriteOperation
+from quorate.storage.documents import sealed
+from quorate.values.indexes.declarations import Index
+
+STATES: Final = b"index state "
+ROWS: Final = b"index rows "
+BUILD_BYTES: Final = 8
+DONE: Final = b"\xff\xff"
+"""The `position` of a build that has indexed all existing records. It sorts after all storage keys."""
+
+
+class Build:
+    def __init__(self, bucket: bytes, index: Index, number: bytes, position: bytes = b"") -> None:
+        self.bucket = bucket
+        self.index = index
+        self.prefix = ROWS + number
+        self.position = position
+        """The background scan (`backfill`) has indexed all records whose storage keys are smaller than this."""
+
+    def partitions_done(self, partitions: int) -> int:
+        return min(partitions, int.from_bytes(self.position[:2], "big"))
+
+    def moved_to(self, position: bytes) -> WriteOperation:
+        self.position = position
+        return Space.META, state_key(self.index.id), sealed(self.prefix[len(ROWS) :] + position)
+
+    def entries_prefix(self, stored_bucket: bytes) -> bytes:
+        return b"%be%c%b" % (self.prefix, len(stored_bucket), stored_bucket)
+
+    def row_of(self, key: bytes) -> bytes:
+        """The key of the row that lists the current index entries of the record with this storage key."""
+        return self.prefix + b"t" + key
+
+
+def state_key(index_id: int) -> bytes:
+    return STATES + index_id.to_bytes(8, "big")
+
+
+def new_number(ports: Ports, index: Index) -> bytes:
+    """A random build number. The time is mixed in, because a restored VM snapshot repeats its random numbers."""
+    return xxh3_64_digest(ports.rng.token_bytes(BUILD_BYTES) + index.id.to_bytes(8, "big"), ports.clock.wall_ms())

@@ -1,0 +1,298 @@
+"""This replica's index entries. They are derived from its own records, and are written in the same batch.
+
+So repair, hints, transfers, restores and the removal of tombstones maintain the indexes without knowing about them. A
+*build* is this node's copy of one index, and a *term* is an encoded value under which a key is indexed. A build has
+these rows:
+
+    "e"  stored bucket  term  key    → partition, length of the term
+    "t"  storage key                 → the key's terms
+    "x"                              → the latest time at which entries of expired keys were deleted
+
+A "t" row shows which entries a write replaces, even if the old record is damaged. A change feed is a build too, with
+other rows (`feed_list`).
+
+Invariant: every write updates the rows of its bucket's builds, or rewinds their background scan (`backfill`) to its
+key.
+
+A replica remembers the entries that it has removed in the last few seconds. One page of a query can take several
+requests, and a write may move a key's entry into the range that was already listed. So a later request also returns the
+entries that were removed since the first one (`data.indexes.Walk`).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from heapq import merge
+from itertools import takewhile
+from struct import Struct
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.keyspace import (
+    bucket_name,
+    canonical_name,
+    is_storage_key,
+    prefix_end,
+    slot_of_name,
+    split_storage_key,
+    storage_key,
+)
+from quorate.base.limits import MIB, SCAN_CHUNK_BYTES, SLOTS
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Clock, Space, Witness, WriteOperation
+from quorate.dynamo.versions.record import Record, decode_record
+from quorate.interface.index_queries import TERM_BYTES_MAX, Entry, IndexRange
+from quorate.metadata.view import NodeView
+from quorate.node.queries.indexes.builds import BUILD_BYTES, STATES, Build, new_number, state_key
+from quorate.node.queries.indexes.feed_list import Feed
+from quorate.replica.storage import NodeStorage
+from quorate.storage.documents import opened, sealed
+from quorate.storage.envelope import unpack
+from quorate.values.indexes.declarations import Index
+from quorate.values.indexes.terms import possible_terms
+from quorate.values.plain.results import got
+from quorate.values.registers.registers import pending_in
+
+log = logging.getLogger(__name__)
+
+LOOKED_AT_MAX: Final = 4_096
+LOOKED_AT_BYTES_MAX: Final = MIB
+"""One listing of entries examines at most this many rows and bytes."""
+_ENTRY: Final = Struct(">HH")
+_decode_terms: Final = msgspec.msgpack.Decoder(set[bytes]).decode
+KEPT_BYTES_MAX: Final = 4 * MIB
+_ENTRY_BYTES: Final = 200
+"""Estimated memory of a remembered entry, in addition to the length of its key."""
+
+
+class IndexEntries:
+    """Maintains and lists all index entries. Create it before any record is written. Methods raise `StorageError`."""
+
+    def __init__(
+        self, ports: Ports, view: NodeView, storage: NodeStorage, on_disk_failed: Callable[[StorageError], None]
+    ) -> None:
+        self._on_disk_failed = on_disk_failed
+        self._ports = ports
+        self._engine = ports.engine
+        self._view = view
+        self._storage = storage
+        self._declared: Mapping[bytes, tuple[Index, ...]] = {}
+        self._of_bucket: dict[bytes, list[Build]] = {}
+        self.builds: dict[int, Build] = {}
+        """The current builds, by the id of their index."""
+        self.on_work: Callable[[], None] = lambda: None
+        """Called when there may be records to index, or rows to remove."""
+        self.removals = Removals(ports.clock)
+        self._load()
+
+    def _load(self) -> None:
+        declared = {state_key(index.id): (bucket, index) for bucket, index in self._each_declared()}
+        # If the store was rebuilt after damage, any row may be missing. All indexes are then built again.
+        is_whole = self._engine.report.witness != Witness.DISAGREES
+        removals: list[WriteOperation] = []
+        for key, stored in self._engine.scan(Space.META, STATES, prefix_end(STATES)):
+            state = opened(stored)
+            if is_whole and state is not None and key in declared:
+                bucket, index = declared[key]
+                self.builds[index.id] = self._build(bucket, index, state[:BUILD_BYTES], state[BUILD_BYTES:])
+            else:
+                removals.append((Space.META, key, None))
+        if removals:
+            self._engine.write(removals)
+        self.follow_ring()
+
+    def _each_declared(self) -> list[tuple[bytes, Index]]:
+        return [(bucket, index) for bucket, indexes in self._view.metadata.indexes.items() for index in indexes]
+
+    def follow_ring(self) -> None:
+        """Start and drop builds to match the indexes that the ring declares."""
+        if self._view.metadata.indexes == self._declared:
+            return
+        builds = {
+            index.id: self.builds.get(index.id) or self._build(bucket, index, new_number(self._ports, index))
+            for bucket, index in self._each_declared()
+        }
+        if dropped := [number for number in self.builds if number not in builds]:
+            self._engine.write([(Space.META, state_key(number), None) for number in dropped])
+        self._declared, self.builds, self._of_bucket = self._view.metadata.indexes, builds, {}
+        for build in builds.values():
+            self._of_bucket.setdefault(build.bucket, []).append(build)
+        self._storage.commits.derive = self._derive if builds else None
+        self.on_work()
+
+    def _build(self, bucket: bytes, index: Index, number: bytes, position: bytes = b"") -> Build:
+        if index.is_feed:
+            return Feed(self._ports, bucket, index, number, position)
+        return Build(bucket, index, number, position)
+
+    def write(self, batch: list[WriteOperation]) -> None:
+        """Write rows directly, bypassing the commit queue."""
+        try:
+            self._engine.write(batch)
+        except StorageError as error:
+            self._on_disk_failed(error)
+            raise
+
+    def _derive(self, written: Sequence[tuple[bytes, bytes | None]]) -> list[WriteOperation]:
+        """Return the index writes to add to the batch that stores these records. This never raises."""
+        batch: list[WriteOperation] = []
+        for key, stored in written:
+            builds = self._of_bucket.get(bucket_name(key[3 : 3 + key[2]]))
+            if builds is None or not is_storage_key(key, self._view.ring.partitions):
+                continue
+            try:
+                batch += self.changes(builds, key, stored)
+            except StorageError as error:
+                log.error("cannot index a record yet (key %r): %s", key, error)
+                batch += [build.moved_to(min(build.position, key)) for build in builds]
+                self.on_work()
+        return batch
+
+    def changes(self, builds: Sequence[Build], key: bytes, stored: bytes | None) -> list[WriteOperation]:
+        """The writes that bring the rows of `key` up to date with the `stored` record."""
+        body, batch = self._body(key, stored), list[WriteOperation]()
+        indexes = [build for build in builds if not build.index.is_feed]
+        record = None if body is None else self._record(body)
+        try:
+            if indexes:
+                batch += self._of_indexes(indexes, key, record, body or b"")
+            for build in builds:
+                batch += build.changes(key, record) if isinstance(build, Feed) else ()
+        except StorageError:
+            raise
+        except Exception as error:  # Even after a bug, only indexing may fail: the record must still be written.
+            raise StorageError(f"its entries cannot be computed: {error!r}") from error
+        return batch
+
+    def _record(self, body: bytes) -> Record | None:
+        try:
+            return decode_record(body)
+        except msgspec.DecodeError:
+            self._ports.count("records_unreadable")
+            return None
+
+    def _body(self, key: bytes, stored: bytes | None) -> bytes | None:
+        try:
+            return None if stored is None else unpack(key, stored)[2]
+        except DamagedRecord:
+            self._storage.records.on_damaged(key)  # Repair will write the record again, which indexes it.
+            return None
+
+    def _of_indexes(
+        self, builds: list[Build], key: bytes, record: Record | None, body: bytes, remembers: bool = True
+    ) -> list[WriteOperation]:
+        partition, bucket, name = split_storage_key(key)
+        rows, indexes = [build.row_of(key) for build in builds], [build.index for build in builds]
+        possible: list[set[bytes]] = [set() for _ in builds]
+        if record is not None:
+            possible = possible_terms(indexes, key, record, pending_in(body), self._storage.pages.of(key))
+        batch: list[WriteOperation] = []
+        for build, row, old, found in zip(builds, rows, self._engine.get_many(Space.META, rows), possible, strict=True):
+            terms = {term for term in found if len(term) <= TERM_BYTES_MAX}
+            # If this row is damaged, the key's old entries stay. That is safe, because a query verifies each key it
+            # finds.
+            before = _decode_terms(raw) if old is not None and (raw := opened(old)) else set()
+            if terms != before:
+                prefix = build.entries_prefix(bucket)
+                for term in sorted(before - terms):
+                    batch.append((Space.META, entry := prefix + term + name, None))
+                    if remembers:
+                        self.removals.add(entry, _ENTRY.pack(partition, len(term)))
+                for term in sorted(terms - before):
+                    batch.append((Space.META, prefix + term + name, _ENTRY.pack(partition, len(term))))
+                batch.append((Space.META, row, sealed(msgspec.msgpack.encode(sorted(terms))) if terms else None))
+        return batch
+
+    def without_expired(self, build: Build, bucket: bytes, entries: list[Entry]) -> list[Entry]:
+        """Delete the entries of keys that have expired, so that later queries need not read them, and return the rest.
+
+        A key expires without a write, so its entries would otherwise stay until its record is garbage-collected. If the
+        key is written again, or its TTL was extended at another replica, its new record gets new entries.
+        """
+        now_ms, partitions = self._ports.clock.wall_ms(), self._view.ring.partitions
+        batch: list[WriteOperation] = []
+        expired, size_bytes = set[bytes](), 0
+        for name in dict.fromkeys([name for _, name in entries]):
+            key = storage_key(slot_of_name(canonical_name(bucket, name)) * partitions // SLOTS, bucket, name)
+            body = self._body(key, self._engine.get(Space.DATA, key))
+            record = None if body is None or pending_in(body) is not None else self._record(body)
+            if record is not None and not got(record, 0, now_ms).found:
+                expired.add(name)
+                batch += self._of_indexes([build], key, None, b"", remembers=False)
+            size_bytes += len(body or b"")
+            if size_bytes >= SCAN_CHUNK_BYTES:
+                break
+        if batch:
+            pruned = max(now_ms, self._pruned_ms(build)).to_bytes(8, "big")
+            self.write([*batch, (Space.META, build.prefix + b"x", sealed(pruned))])
+        return [entry for entry in entries if entry[1] not in expired]
+
+    def _pruned_ms(self, build: Build) -> int:
+        stored = self._engine.get(Space.META, build.prefix + b"x")
+        return int.from_bytes((stored and opened(stored)) or b"", "big")
+
+    def rebuild_if_clock_was_ahead(self, build: Build) -> None:
+        """Rebuild the index if `without_expired` ran while the clock was far ahead, and may have removed live keys."""
+        if self._pruned_ms(build) > self._ports.clock.wall_ms() + self._ports.options.clock_skew_max_ms:
+            self.write([(Space.META, build.prefix + b"x", None), build.moved_to(b"")])
+            self.on_work()
+
+    def listed(
+        self, build: Build, bucket: bytes, partitions: set[int], span: IndexRange, limit: int, removed_ms: int = 0
+    ) -> tuple[list[Entry], bytes]:
+        """Return the first entries of these partitions in `span`, and the last position that was examined.
+
+        The position is empty if the span has no more entries. Entries removed in the last `removed_ms` are included.
+        """
+        self._storage.commits.flush()
+        prefix = build.entries_prefix(bucket)
+        begin, end = prefix + span.begin, prefix + span.end if span.end else prefix_end(prefix)
+        entries: list[Entry] = []
+        place, size_bytes = b"", 0
+        rows = self._engine.scan(Space.META, begin, end, span.reverse) if begin < end else iter(())
+        if removed_ms:
+            # Add only the first removed entry of each key. One entry is enough to make the query read that key.
+            removed = sorted(self.removals.between(begin, end, removed_ms), reverse=not span.reverse)
+            first = {row[len(prefix) + _ENTRY.unpack(value)[1] :]: (row, value) for row, value in removed}
+            rows = merge(rows, sorted(first.values(), reverse=span.reverse), reverse=span.reverse)
+        for count, (row, value) in enumerate(rows):
+            if len(entries) >= limit or count >= LOOKED_AT_MAX or size_bytes >= LOOKED_AT_BYTES_MAX:
+                return entries, place
+            place = row[len(prefix) :]
+            size_bytes += len(place)
+            partition, term_bytes = _ENTRY.unpack(value)
+            if partition in partitions:
+                entries.append((place[:term_bytes], place[term_bytes:]))
+        return entries, b""
+
+
+class Removals:
+    """The latest removed rows of all of a node's indexes."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._rows: deque[tuple[float, bytes, bytes]] = deque()
+        """(monotonic time, key, value) of each row, oldest first."""
+        self._bytes = 0
+        self._complete_since_ms = clock.monotonic_ms()
+
+    def add(self, row: bytes, value: bytes) -> None:
+        self._rows.append((self._clock.monotonic_ms(), row, value))
+        self._bytes += _ENTRY_BYTES + len(row)
+        while self._bytes > KEPT_BYTES_MAX:
+            self._complete_since_ms, oldest, _ = self._rows.popleft()
+            self._bytes -= _ENTRY_BYTES + len(oldest)
+
+    def reaches_back(self, age_ms: int) -> bool:
+        """True if every removal of the last `age_ms` is remembered."""
+        return self._clock.monotonic_ms() - age_ms > self._complete_since_ms
+
+    def between(self, begin: bytes, end: bytes, age_ms: int) -> list[tuple[bytes, bytes]]:
+        """The rows with begin ≤ key < end that were removed in the last `age_ms`, in no order."""
+        since_ms = self._clock.monotonic_ms() - age_ms
+        recent = takewhile(lambda removal: removal[0] >= since_ms, reversed(self._rows))
+        return [(row, value) for _, row, value in recent if begin <= row < end]

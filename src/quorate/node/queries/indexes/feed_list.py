@@ -1,0 +1,141 @@
+"""This replica's list for a change feed: an index of keys by the sequence number of their last change. Its rows are:
+
+    "e"  stored bucket  number     → the entry
+    "t"  storage key               → the entry's number, a hash of the record, and the timer
+    "x"  Unix time  storage key    → a *timer*: then the value expires, or a removed record's entry is deleted
+    "h"                            → the last number, and the number at which each recent run of the node ended
+
+A key has one entry, so the list grows with the bucket and not with its writes. After a record is removed, its entry
+stays for as long as tombstones are kept (`grace`). Otherwise readers could miss a delete whose tombstone arrived late
+and was removed soon after.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+import msgspec
+from xxhash import xxh3_64_intdigest
+
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import prefix_end, split_storage_key
+from quorate.base.limits import MIB
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Space, WriteOperation
+from quorate.base.ranges import COUNT_MAX
+from quorate.dynamo.versions.record import Record, encode_record
+from quorate.interface.feeds import FeedEntry, FeedList, Position
+from quorate.node.queries.indexes.builds import Build, new_number
+from quorate.storage.documents import load_whole, sealed
+from quorate.values.indexes.declarations import Index
+from quorate.values.plain.results import got
+
+RUNS_KEPT: Final = 8
+"""A feed can resume cursors from this many earlier runs of the node. An older cursor reads the list from the start."""
+LISTED_BYTES_MAX: Final = MIB
+_REMOVED: Final = 0
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_entry: Final = msgspec.msgpack.Decoder(FeedEntry).decode
+
+
+class _Row(NamedTuple):
+    number: int = 0
+    content: int = _REMOVED
+    due_ms: int = 0
+    expired: bool = False
+
+
+_decode_row: Final = msgspec.msgpack.Decoder(_Row).decode
+
+
+def _bytes(number: int) -> bytes:
+    return number.to_bytes(8, "big")
+
+
+class Feed(Build):
+    """This node's copy of one change feed. The constructor and all methods may raise `StorageError`."""
+
+    def __init__(self, ports: Ports, bucket: bytes, index: Index, number: bytes, position: bytes = b"") -> None:
+        super().__init__(bucket, index, number, position)
+        self._ports = ports
+        head = load_whole(ports.engine, self.prefix + b"h")
+        if head is None and position:  # The last sequence number is lost, so rebuild the list from scratch.
+            super().__init__(bucket, index, new_number(ports, index))
+        ends: list[tuple[int, int]] = [] if head is None else msgspec.msgpack.decode(head, type=list[tuple[int, int]])
+        self._ends = dict(ends[-RUNS_KEPT:])
+        self._run = int.from_bytes(new_number(ports, index), "big")
+        self._last = ends[-1][1] if ends else 0
+        self.due_ms = 0
+        """No timer is due before this Unix time."""
+        self.watchers: dict[int, Callable[[], None]] = {}
+        """For each member that has read the list since it last grew, the callback that notifies that member."""
+        ports.engine.write([self._head()])
+
+    def _head(self) -> WriteOperation:
+        return Space.META, self.prefix + b"h", sealed(_encode([*self._ends.items(), (self._run, self._last)]))
+
+    def changes(self, key: bytes, record: Record | None) -> list[WriteOperation]:
+        """The writes that bring the rows of `key` up to date with `record` and the current time."""
+        now_ms, raw = self._ports.clock.wall_ms(), load_whole(self._ports.engine, self.row_of(key))
+        old = _Row() if raw is None else _decode_row(raw)
+        # Hash the record without its Paxos and transaction state, which can change while the value stays the same.
+        content = _REMOVED if record is None else xxh3_64_intdigest(encode_record(record)) or 1
+        is_due = 0 < old.due_ms <= now_ms
+        if content == old.content and not is_due:
+            return []
+        _, bucket, name = split_storage_key(key)
+        entries = self.entries_prefix(bucket)
+        batch: list[WriteOperation] = [(Space.META, self._timer(old.due_ms, key), None)] if old.due_ms else []
+        if record is None and old.content == _REMOVED:
+            return [*batch, (Space.META, entries + _bytes(old.number), None), (Space.META, self.row_of(key), None)]
+        if record is None:
+            new = _Row(old.number, _REMOVED, now_ms + self._ports.options.grace_ms)
+        else:
+            found = got(record, 0, now_ms)
+            values = found.siblings if found.collection is None else [found.collection]
+            due_ms = min([value.expiry_ms for value in values if value.expiry_ms > now_ms], default=0)
+            self._last += 1
+            while self.watchers:
+                self._ports.scheduler.call_soon(self.watchers.popitem()[1])
+            new = _Row(self._last, content, due_ms, not values and (old.expired or (is_due and bool(old.content))))
+            entry = _encode(FeedEntry(new.number, now_ms, name, new.expired))
+            batch += [(Space.META, entries + _bytes(old.number), None)] if old.number else []
+            batch += [(Space.META, entries + _bytes(new.number), entry), self._head()]
+        if new.due_ms:
+            self.due_ms = min(self.due_ms, new.due_ms)
+            batch.append((Space.META, self._timer(new.due_ms, key), b"\0"))
+        return [*batch, (Space.META, self.row_of(key), sealed(_encode(new)))]
+
+    def _timer(self, due_ms: int, key: bytes) -> bytes:
+        return self.prefix + b"x" + _bytes(due_ms) + key
+
+    def due_timers(self, now_ms: int) -> Iterator[tuple[bytes, bytes]]:
+        """Yield (row, storage key) for each timer that is due. The caller must delete the rows that it consumes."""
+        prefix = self.prefix + b"x"
+        for row, _ in self._ports.engine.scan(Space.META, self._timer(self.due_ms, b""), prefix_end(prefix)):
+            self.due_ms = int.from_bytes(row[len(prefix) : len(prefix) + 8], "big")
+            if self.due_ms > now_ms:
+                return
+            yield row, row[len(prefix) + 8 :]
+        self.due_ms = COUNT_MAX
+
+    def listed(self, bucket: bytes, after: Position, limit: int) -> FeedList:
+        """Return up to `limit` entries of `bucket` that follow `after`. The caller must first flush the queued
+        writes."""
+        start = min(after.number, self._last if after.run == self._run else self._ends.get(after.run, 0))
+        prefix = self.entries_prefix(bucket)
+        entries: list[FeedEntry] = []
+        size_bytes = 0
+        for _, raw in (
+            self._ports.engine.scan(Space.META, prefix + _bytes(start + 1), prefix_end(prefix)) if limit else ()
+        ):
+            if len(entries) >= limit or size_bytes >= LISTED_BYTES_MAX:
+                return FeedList(entries, Position(self._run, entries[-1].number), True)
+            size_bytes += len(raw)
+            try:
+                entries.append(_decode_entry(raw))
+            except msgspec.DecodeError as error:
+                raise StorageError(f"an entry of a change feed cannot be read: {error}") from error
+        return FeedList(entries, Position(self._run, self._last), False)

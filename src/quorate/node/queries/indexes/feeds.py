@@ -1,0 +1,191 @@
+"""Collects each member's list of changed keys for a change feed, and adds keys to this node's lists when they expire.
+
+Every reachable member is asked, even in other regions. Each returns all its entries, even for partitions that it is
+still receiving. So a cursor means the same at every node and under every ring.
+
+Each request also leaves a watch at the member, which sends one `FeedChanged` when its list next grows. That wakes all
+readers of the asking node. Watches live only in memory, so readers never wait longer than `WAIT_MS_MAX`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from itertools import islice
+from math import inf
+from typing import Final
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
+from quorate.base.ports import Space, WriteOperation
+from quorate.dynamo.gossip.answers import Answers, GatherOperation
+from quorate.interface.feeds import POLL_MS, START_AGAIN, FeedList, FeedRequest, Position
+from quorate.net.dispatch import ignoring_age
+from quorate.net.messages import Status
+from quorate.net.waits import Wait, admission, pause, run
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.queries.indexes.backfill import RECORDS_PER_OPERATION, RETRY_MS
+from quorate.node.queries.indexes.coverage import complete, uncovered
+from quorate.node.queries.indexes.entries import IndexEntries
+from quorate.node.queries.indexes.feed_list import Feed
+from quorate.node.queries.indexes.messages import FeedAsk, FeedChanged, FeedReply
+from quorate.node.queries.listing.scanner import Scanner
+
+log = logging.getLogger(__name__)
+
+BUILDING: Final = "the change feed is still listing the bucket's keys; `quorate feed show` shows when it is ready"
+_WAKING_LEVEL: Final = 10
+
+
+class Feeds(Component):
+    """A node's part in change feeds: it asks the other members for their lists, and answers their requests."""
+
+    def __init__(self, node: NodeContext, scanner: Scanner, entries: IndexEntries) -> None:
+        super().__init__(node)
+        self._scanner = scanner
+        self._entries = entries
+        self._running = self._stopped = False
+        self._changed_ms: dict[bytes, float] = {}
+        """For each bucket with a feed, the monotonic time at which this node last woke its readers."""
+        self._waiting: dict[bytes, dict[Callable[[bool], None], None]] = {}
+        dispatch, on_changed = self._peers.dispatch, ignoring_age(lambda _, message: self._wake(message.bucket))
+        dispatch.register({FeedAsk: self._on_ask, FeedReply: dispatch.on_reply, FeedChanged: on_changed})
+
+    async def lists(self, request: FeedRequest) -> dict[int, FeedList] | Failure:
+        grace_ms = self._ports.options.grace_ms
+        if self._ports.clock.wall_ms() - request.cursor.complete_ms > grace_ms:
+            text = f"the cursor is too old: deletes are kept for {grace_ms // 1000} seconds (grace)"
+            return Failure("caller", f"{text}. {START_AGAIN}")
+        answers = await Wait[Answers](lambda resume: self._ask(request, resume))
+        failure = uncovered(self._node, request.bucket, range(self._view.ring.partitions), answers, BUILDING)
+        lists = {
+            member: FeedList(answer.entries, answer.end, answer.more and bool(answer.entries), failure is not None)
+            for member, answer in sorted(answers.items())
+            if answer.status == Status.OK
+        }
+        return lists if failure is None or (request.partial and lists) else failure
+
+    def _ask(self, request: FeedRequest, done: Callable[[Answers], None]) -> None:
+        peers, own, cursor = self._peers, self._ports.number, request.cursor
+        others = [member for member in self._view.other_numbers if peers.usable(member)]
+        timeout_ms = (request.timeout_ms or self._ports.options.request_timeout_ms) / 2
+        gather = GatherOperation(peers, timeout_ms + peers.patience_ms(others), done)
+        stored = self._view.bucket_epochs.live(request.bucket)
+
+        def question(member: int) -> FeedAsk:
+            return FeedAsk(gather.id, stored, cursor.feed, cursor.positions.get(member, Position()), request.limit)
+
+        gather.send({member: question(member) for member in [own, *others]})
+        self._answer_when_applied(own, question(own), partial(gather.on_reply, own))
+
+    def _on_ask(self, member: int, message: FeedAsk, age_ms: float) -> None:
+        self._answer_when_applied(member, message, partial(self._ports.transport.send, member))
+
+    def _answer_when_applied(self, member: int, question: FeedAsk, reply: Callable[[FeedReply], object]) -> None:
+        def answer(is_applied: bool) -> None:
+            reply(self._answer(member, question) if is_applied else FeedReply(question.id, Status.NOT_READY))
+
+        self._node.storage.tails.when_applied(question.bucket, answer)
+
+    def _answer(self, member: int, question: FeedAsk) -> FeedReply:
+        node, feed = self._node, self._entries.builds.get(question.feed)
+        node.storage.commits.flush()
+        if not isinstance(feed, Feed) or not self._view.serves or node.read_only_mode.broken:
+            return FeedReply(question.id, Status.NOT_READY)
+        try:
+            listed = feed.listed(question.bucket, question.after, question.limit)
+        except StorageError:
+            return FeedReply(question.id, Status.FENCED)
+        feed.watchers[member] = partial(self._notify, member, feed.bucket)
+        count = self._view.ring.partitions
+        partitions = complete(node, self._scanner, feed, question.bucket, range(count))
+        is_building = feed.partitions_done(count) < count
+        return FeedReply(question.id, Status.OK, partitions, list(listed.entries), listed.end, listed.more, is_building)
+
+    def wait(self, bucket: bytes, since_ms: float, timeout_ms: float, reply: Callable[[bool], None]) -> None:
+        if self._changed_ms.get(bucket, inf) >= since_ms or self._view.level < _WAKING_LEVEL:
+            reply(True)
+            return
+        waiting = self._waiting.setdefault(bucket, {})
+        waiting[reply] = None
+
+        def on_time() -> None:
+            if reply in waiting:
+                del waiting[reply]
+                reply(False)
+
+        self._ports.scheduler.call_later(timeout_ms, on_time)
+
+    def _notify(self, member: int, bucket: bytes) -> None:
+        if member == self._ports.number:
+            self._wake(bucket)
+        elif self._view.level >= _WAKING_LEVEL:
+            self._peers.send(member, FeedChanged(bucket))
+
+    def _wake(self, bucket: bytes) -> None:
+        if bucket in self._changed_ms:
+            self._changed_ms[bucket] = self._ports.clock.monotonic_ms()
+        waiting = self._waiting.pop(bucket, {})
+        for reply in waiting:
+            self._ports.scheduler.call_soon(partial(reply, True))
+        waiting.clear()
+
+    def on_ring(self) -> None:
+        """Wake all readers, as members, feeds or rights may have changed. Also start the task that adds expired keys to
+        change feeds, if any feed exists. It ends when no feed is left."""
+        self._changed_ms = dict.fromkeys([feed.bucket for feed in self._feeds()], self._ports.clock.monotonic_ms())
+        for bucket in list(self._waiting):
+            self._wake(bucket)
+        if not self._running and self._feeds():
+            self._running = True
+            run(self._run_timers())
+
+    def stop(self) -> None:
+        self._stopped = True
+
+    def _feeds(self) -> list[Feed]:
+        return [build for build in self._entries.builds.values() if isinstance(build, Feed)]
+
+    async def _run_timers(self) -> None:
+        wait_ms = POLL_MS
+        while not self._stopped and self._feeds():
+            await pause(self._ports, wait_ms)
+            wait_ms = POLL_MS
+            for feed in self._feeds():
+                if feed.due_ms <= self._ports.clock.wall_ms() and self._may_write(feed):
+                    try:
+                        count = self._fire(feed)
+                    except StorageError as error:
+                        log.error("cannot list the expired keys of bucket %r: %s", feed.bucket, error)
+                        feed.due_ms, wait_ms = 0, RETRY_MS
+                        break
+                    await admission(self._ports, self._node.load.background, 1 + count // RECORDS_PER_OPERATION)
+                    wait_ms = 0 if count else wait_ms
+        self._running = False
+
+    def _may_write(self, feed: Feed) -> bool:
+        is_declared = self._entries.builds.get(feed.index.id) is feed
+        return is_declared and not self._stopped and not self._node.read_only_mode.reason
+
+    def _fire(self, feed: Feed) -> int:
+        """Process one batch of the feed's due timers, which report expired keys and delete old entries. Returns the
+        number of keys processed. Raises `StorageError`."""
+        batch: list[WriteOperation] = []
+        keys: dict[bytes, None] = {}
+        size_bytes, now_ms = 0, self._ports.clock.wall_ms()
+        for row, key in islice(feed.due_timers(now_ms), SCAN_CHUNK_RECORDS):
+            batch.append((Space.META, row, None))
+            if key not in keys:
+                keys[key], stored = None, self._ports.engine.get(Space.DATA, key)
+                batch += self._entries.changes([feed], key, stored)
+                size_bytes += len(stored or b"")
+            if size_bytes >= SCAN_CHUNK_BYTES:
+                break
+        if batch:
+            # `due_ms` must not be later than the earliest timer, and this batch may add earlier ones.
+            feed.due_ms = min(feed.due_ms, now_ms)
+            self._entries.write(batch)
+        return len(keys)

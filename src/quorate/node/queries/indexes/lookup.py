@@ -1,0 +1,145 @@
+"""Collects the entries in a range of an index from the replicas of all partitions.
+
+Each member has one ordered list for all its partitions, so a query costs it one seek. Every reachable replica is asked,
+and r replicas of each partition must answer. So the entries include those of every write that a get would see.
+
+Asking only r replicas would reach nearly as many members. It could also miss a key, because a replica may have replaced
+a decided value with a Paxos proposal that is later lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.base.limits import LIST_PAGE_KEYS_MAX, SLOTS
+from quorate.dynamo.gossip.answers import Answers, GatherOperation
+from quorate.dynamo.quorum.replica import is_current
+from quorate.interface.index_queries import EntriesPage, EntriesRequest, merged
+from quorate.interface.store import partitions_of_segment
+from quorate.net.messages import Status
+from quorate.net.waits import Wait, pause
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.queries.indexes.coverage import complete, uncovered
+from quorate.node.queries.indexes.entries import IndexEntries
+from quorate.node.queries.indexes.messages import IndexAsk, IndexReply
+from quorate.node.queries.listing.scanner import Scanner
+
+ATTEMPTS_MAX: Final = 3
+RING_DELAY_MS: Final = 20
+SPARE_ENTRIES: Final = 16
+"""Each member is asked for this many entries beyond its proportional share of a page."""
+REMOVALS_LEVEL: Final = 10
+"""The cluster's feature level from which replicas can also list recently removed entries (`entries`)."""
+PRUNED_MAX: Final = 256
+"""Maximum entries in a reply if the replica also checks them for expired keys, which costs one read each."""
+BUILDING: Final = "the index is still being built; `quorate index list` shows its progress"
+
+
+class Lookup(Component):
+    """Asks the replicas for the entries of an index, and answers such requests from other nodes."""
+
+    def __init__(self, node: NodeContext, scanner: Scanner, entries: IndexEntries) -> None:
+        super().__init__(node)
+        self._scanner = scanner
+        self._entries = entries
+        self._peers.dispatch.register({IndexAsk: self._on_ask, IndexReply: self._peers.dispatch.on_reply})
+
+    async def page(self, request: EntriesRequest) -> EntriesPage | Failure:
+        if not self._view.serves:
+            return Failure("unavailable", self._rings.why_not_serving)
+        clock = self._ports.clock
+        limit_ms = request.timeout_ms or self._ports.options.request_timeout_ms
+        ends_ms, removed_ms = clock.monotonic_ms() + limit_ms, 0
+        if request.age_ms and self._view.level >= REMOVALS_LEVEL:
+            # Also ask for the entries removed in the last `age_ms`, plus the time that a replica may take to answer.
+            removed_ms = int(request.age_ms + limit_ms + self._peers.patience_ms(self._view.other_numbers))
+        for _ in range(ATTEMPTS_MAX):
+            version = self._view.version
+            # Wait at most half of the remaining time, because the caller needs the rest to read the keys.
+            timeout_ms = max(1, int(ends_ms - clock.monotonic_ms()) // 2)
+            answers = await Wait[Answers](partial(self._ask, request, timeout_ms, removed_ms))
+            answers = {member: one for member, one in answers.items() if member in (request.members or answers)}
+            wanted, needs_all = self._partitions(request), request.slot is not None
+            failure = uncovered(self._node, request.bucket, wanted, answers, BUILDING, needs_all)
+            if (failure is None or request.partial) and version == self._view.version:
+                lists = [(answer.entries, answer.upto) for answer in answers.values()]
+                members = [member for member, answer in answers.items() if answer.partitions]
+                return replace(merged(lists, request.span, request.limit), members=members, incomplete=bool(failure))
+            is_stale = any(answer.status == Status.STALE_RING for answer in answers.values())
+            if failure is not None and version == self._view.version and not is_stale:
+                # Members that catch up cannot join a page that has begun, so waiting for them is useless.
+                return replace(failure, retry_after_ms=0) if request.members else failure
+            await pause(self._ports, RING_DELAY_MS)
+        return Failure("unavailable", "the ring kept changing during the query")
+
+    def _partitions(self, request: EntriesRequest) -> range:
+        count = self._view.ring.partitions
+        if request.slot is None:
+            return partitions_of_segment(request.segment, count)
+        return range(request.slot * count // SLOTS, request.slot * count // SLOTS + 1)
+
+    def _ask(self, request: EntriesRequest, timeout_ms: int, removed_ms: int, done: Callable[[Answers], None]) -> None:
+        assert 1 <= request.limit <= LIST_PAGE_KEYS_MAX
+        view, peers, own = self._view, self._peers, self._ports.number
+        bucket, wanted = view.bucket(request.bucket), self._partitions(request)
+        asked: dict[int, list[int]] = {}
+        unusable = {member for member in view.other_numbers if not peers.usable(member)}
+        for partition in wanted:
+            replicas = bucket.placements[partition].read_replicas
+            usable = [member for member in replicas if member not in unusable] if unusable else replicas
+            for member in usable if len(usable) >= bucket.r or request.partial else replicas:
+                asked.setdefault(member, []).append(partition)
+        stored = view.bucket_epochs.live(request.bucket)
+        gather = GatherOperation(peers, timeout_ms + peers.patience_ms(list(asked)), done)
+        questions: dict[int, IndexAsk] = {}
+        for member, partitions in asked.items():
+            limit = min(request.limit, request.limit * len(partitions) // len(wanted) + SPARE_ENTRIES)
+            questions[member] = IndexAsk(
+                gather.id, timeout_ms, view.version, stored, request.index, partitions, request.span, limit, removed_ms
+            )
+        gather.send(questions)
+        if own in questions:
+            self._answer_when_applied(questions[own], partial(gather.on_reply, own))
+
+    def _on_ask(self, member: int, message: IndexAsk, age_ms: float) -> None:
+        if is_current(self._node.parts, member, message, age_ms, IndexReply):
+            self._answer_when_applied(message, partial(self._ports.transport.send, member))
+
+    def _answer_when_applied(self, question: IndexAsk, reply: Callable[[IndexReply], object]) -> None:
+        def answer(is_applied: bool) -> None:
+            reply(self._answer(question) if is_applied else IndexReply(question.id, Status.NOT_READY))
+
+        self._node.storage.tails.when_applied(question.bucket, answer)
+
+    def _answer(self, question: IndexAsk) -> IndexReply:
+        build, count = self._entries.builds.get(question.index), self._view.ring.partitions
+        if build is None or not self._view.serves or self._node.read_only_mode.broken:
+            return IndexReply(question.id, Status.NOT_READY)
+        try:
+            # Write the queued records first. If one cannot be indexed, `complete` must leave out its partition.
+            self._node.storage.commits.flush()
+            if not build.index.attributes:
+                self._entries.rebuild_if_clock_was_ahead(build)
+            partitions = complete(self._node, self._scanner, build, question.bucket, question.partitions)
+            if question.removed_ms and not self._entries.removals.reaches_back(question.removed_ms):
+                return IndexReply(question.id, Status.NOT_READY)
+            # A query usually asks again (with `removed_ms`) because listed keys had expired, so delete their entries
+            # now. DynamoDB indexes skip this.
+            prunes = question.removed_ms and not build.index.attributes and not self._node.read_only_mode.reason
+            limit = min(question.limit, PRUNED_MAX) if prunes else question.limit
+            entries, upto = self._entries.listed(
+                build, question.bucket, set(partitions), question.span, limit, question.removed_ms
+            )
+            if prunes:
+                entries = self._entries.without_expired(build, question.bucket, entries)
+        except StorageError:
+            return IndexReply(question.id, Status.FENCED)
+        is_building = build.partitions_done(count) < count
+        return IndexReply(question.id, Status.OK, partitions, entries, upto if partitions else b"", is_building)

@@ -1,0 +1,78 @@
+"""The messages of index queries and change feeds."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta
+
+from quorate.base.limits import LIST_PAGE_KEYS_MAX
+from quorate.base.ranges import Bucket, Count, Hash, Partitions, Small
+from quorate.interface.feeds import FeedEntry, Position
+from quorate.interface.index_queries import Entry, IndexRange, Place
+from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
+from quorate.values.indexes.declarations import INDEXES_MAX
+
+
+class IndexReply(PeerReply, frozen=True, tag=131):
+    partitions: Partitions = []
+    """The partitions that the sender has completely stored and indexed."""
+    entries: Annotated[list[Entry], Meta(max_length=LIST_PAGE_KEYS_MAX)] = []
+    upto: Place = b""
+    """The last position in the index that the sender has examined. Empty if there are no more entries."""
+    building: bool = False
+
+
+class IndexAsk(PeerRequest, frozen=True, tag=130, omit_defaults=True):
+    """Asks a replica for the first entries of an index in these partitions."""
+
+    bucket: Bucket
+    index: Hash
+    partitions: Partitions
+    span: IndexRange
+    limit: Annotated[int, Meta(ge=1, le=LIST_PAGE_KEYS_MAX)]
+    removed_ms: Count = 0
+    """Also list the entries removed up to this long ago (`entries`). Always 0 while older releases may be running."""
+
+    replies = (IndexReply,)
+
+
+class IndexProgressReply(PeerMessage, frozen=True, tag=133):
+    id: Count
+    done: Annotated[dict[Hash, Small], Meta(max_length=INDEXES_MAX)]
+    """The number of partitions that the sender has indexed, by the id of the index."""
+
+
+class IndexProgressAsk(PeerMessage, frozen=True, tag=132):
+    id: Count
+    bucket: Bucket
+
+    replies = (IndexProgressReply,)
+
+
+class FeedReply(PeerReply, frozen=True, tag=135):
+    partitions: Partitions = []
+    """The partitions for which the sender's feed has every change."""
+    entries: Annotated[list[FeedEntry], Meta(max_length=LIST_PAGE_KEYS_MAX)] = []
+    end: Position = Position()
+    more: bool = False
+    building: bool = False
+
+
+class FeedAsk(PeerMessage, frozen=True, tag=134):
+    """Asks a member for the entries of a change feed after a position."""
+
+    id: Count
+    bucket: Bucket
+    feed: Hash
+    after: Position
+    limit: Annotated[int, Meta(ge=0, le=LIST_PAGE_KEYS_MAX)]
+    """The most entries to return. With 0, the reply has only `end`, the feed's current position."""
+
+    replies = (FeedReply,)
+
+
+class FeedChanged(PeerMessage, frozen=True, tag=136):
+    """Reports that the sender's list has grown since the receiver last sent a `FeedAsk`. It needs level 10."""
+
+    bucket: Bucket

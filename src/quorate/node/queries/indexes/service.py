@@ -1,0 +1,136 @@
+"""The entry point to a node's indexes and change feeds. It implements the store's `Indexes` interface."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.dynamo.gossip.answers import answers
+from quorate.interface.feeds import FeedList, FeedRequest
+from quorate.interface.index_queries import EntriesPage, EntriesRequest, IndexDocument, IndexesDocument
+from quorate.metadata.contents import ClusterMetadata
+from quorate.net.waits import run
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.common.ring.decisions import RingDecisions
+from quorate.node.queries.indexes.backfill import Backfill
+from quorate.node.queries.indexes.entries import IndexEntries
+from quorate.node.queries.indexes.feeds import Feeds
+from quorate.node.queries.indexes.lookup import Lookup
+from quorate.node.queries.indexes.messages import IndexProgressAsk, IndexProgressReply
+from quorate.node.queries.listing.scanner import Scanner
+from quorate.values.indexes.declarations import FEED, Index, IndexChange, changed, feed_in
+
+PROGRESS_TIMEOUT_MS: Final = 500
+
+Reply = Callable[[IndexesDocument | Failure], None]
+
+
+class IndexService(Component):
+    """Runs one node's index queries, index builds and change feeds. The constructor may raise `StorageError`."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        scanner: Scanner,
+        decisions: RingDecisions,
+        on_disk_failed: Callable[[StorageError], None],
+    ) -> None:
+        super().__init__(node)
+        self._decisions = decisions
+        self._on_disk_failed = on_disk_failed
+        self._entries = IndexEntries(self._ports, self._view, node.storage, on_disk_failed)
+        self._lookup = Lookup(node, scanner, self._entries)
+        self._feeds = Feeds(node, scanner, self._entries)
+        self.backfill = Backfill(node, self._entries)
+        dispatch = self._peers.dispatch
+        dispatch.register({IndexProgressAsk: self._on_progress_ask, IndexProgressReply: dispatch.on_reply})
+
+    def start(self) -> None:
+        """Start the background work. Raises `StorageError`."""
+        self.backfill.start()
+        self._feeds.on_ring()
+
+    def stop(self) -> None:
+        self.backfill.stop()
+        self._feeds.stop()
+
+    def on_ring(self) -> None:
+        try:
+            self._entries.follow_ring()
+        except StorageError as error:
+            self._on_disk_failed(error)
+        self._feeds.on_ring()
+
+    def declared(self, bucket: bytes) -> tuple[Index, ...]:
+        return self._view.metadata.indexes.get(bucket, ())
+
+    def entries(self, request: EntriesRequest, reply: Callable[[EntriesPage | Failure], None]) -> None:
+        run(self._lookup.page(request), reply)
+
+    def feeds(self) -> list[bytes]:
+        return [bucket for bucket, indexes in self._view.metadata.indexes.items() if feed_in(indexes)]
+
+    def feed_lists(self, request: FeedRequest, reply: Callable[[dict[int, FeedList] | Failure], None]) -> None:
+        run(self._feeds.lists(request), reply)
+
+    def wait_for_feed(self, bucket: bytes, since_ms: float, timeout_ms: float, reply: Callable[[bool], None]) -> None:
+        self._feeds.wait(bucket, since_ms, timeout_ms, reply)
+
+    def change(self, change: IndexChange, reply: Reply) -> None:
+        run(self._change(change), reply)
+
+    def progress(self, bucket: bytes, reply: Reply) -> None:
+        run(self._progress(bucket), reply)
+
+    async def _change(self, change: IndexChange) -> IndexesDocument | Failure:
+        def following(present: ClusterMetadata) -> ClusterMetadata:
+            ring = replace(present.ring, version=present.ring.version + 1)
+            return replace(present, ring=ring, used_indexes=changed(present.indexes, change, ring.version))
+
+        return await self._decisions.apply(following) or await self._progress(change.bucket)
+
+    async def _progress(self, bucket: bytes) -> IndexesDocument | Failure:
+        if not self._view.serves:
+            return Failure("unavailable", self._rings.why_not_serving)
+        indexes, others = self.declared(bucket), self._view.other_numbers
+        if not indexes:
+            return IndexesDocument([], [])
+        usable = [member for member in others if self._peers.usable(member)]
+        found = await answers(self._peers, usable, lambda number: IndexProgressAsk(number, bucket), PROGRESS_TIMEOUT_MS)
+        reports = {self._ports.number: self._partitions_done(bucket)} | {at: one.done for at, one in found.items()}
+        missing = [member for member in others if member not in found]
+        # Members that did not answer count as having indexed nothing. Disconnected ones are left out if queries can
+        # reach a quorum without them.
+        silent = list(filter(self._peers.connected, missing)) if self._have_quorums(bucket, reports) else missing
+        total = (len(reports) + len(silent)) * self._view.ring.partitions
+        shown = {
+            one.name: _document(one, sum([done.get(one.id, 0) for done in reports.values()]), total) for one in indexes
+        }
+        feed = shown.pop(FEED.name, None)
+        return IndexesDocument(list(shown.values()), self._peers.names(missing), "off" if feed is None else feed.state)
+
+    def _have_quorums(self, name: bytes, members: Container[int]) -> bool:
+        """True if `members` include r replicas of each partition."""
+        bucket = self._view.bucket(name)
+        return all(
+            sum([member in members for member in one.read_replicas]) >= min(bucket.r, len(one.read_replicas))
+            for one in bucket.placements
+        )
+
+    def _partitions_done(self, bucket: bytes) -> dict[int, int]:
+        builds, count = self._entries.builds, self._view.ring.partitions
+        return {one.id: builds[one.id].partitions_done(count) for one in self.declared(bucket) if one.id in builds}
+
+    def _on_progress_ask(self, member: int, message: IndexProgressAsk, age_ms: float) -> None:
+        self._ports.transport.send(member, IndexProgressReply(message.id, self._partitions_done(message.bucket)))
+
+
+def _document(index: Index, done: int, total: int) -> IndexDocument:
+    field = ",".join([name for name, _ in index.attributes]) or index.field
+    kind = "dynamodb" if index.attributes else index.type
+    return IndexDocument(index.name, field, kind, "building" if done < total else "ready", 1000 * done // total / 1000)

@@ -1,0 +1,513 @@
+"""Lists one page of a bucket's keys at the coordinator.
+
+The *walk* visits the partitions in ring order, several at a time, and keys are sorted within each. R replicas list the
+keys of a partition, and the lists are merged. If their digests for a key differ, a get decides. So a page is as
+consistent as a get of each key, and costs little more than R scans. A globally sorted listing would have to visit every
+partition for each page.
+
+Any number of tombstones may lie in the way, so a page also ends after `LIST_PAGE_MS`, and may then be empty. The cursor
+is a position in the walk, and is valid on any node.
+
+If the prefix contains a hash tag such as `{tag}`, all keys are in one partition. Range reads use that to get keys in
+order, in either direction, with values. Values come from this node's own records where the replicas agree.
+
+In a `conflicts=none` bucket, Paxos has decided a record if a majority lists it with the same digest. Replicas also list
+deleted keys there, because an undecided delete may hide a decided value. For all but the latest deletes, one
+digest stands for all of them (`dead_runs`).
+"""
+
+from __future__ import annotations
+
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import CallerError, StorageError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import (
+    ALL_BUCKETS,
+    bucket_name,
+    canonical_name,
+    check_tag,
+    slot_of_tag,
+    split_listed_key,
+    storage_key,
+)
+from quorate.base.limits import (
+    KEY_BYTES_MAX,
+    LIST_PAGE_KEYS_MAX,
+    LIST_PAGE_MS,
+    LISTED_READS_MAX,
+    RANGE_BYTES_MAX,
+    SCAN_PARTITIONS_MAX,
+    SLOTS,
+)
+from quorate.base.ranges import STORAGE_KEY_BYTES_MAX
+from quorate.dynamo.gossip.answers import Answers, GatherOperation
+from quorate.dynamo.quorum.get_operation import NO_ROOM
+from quorate.dynamo.requests import GetRequest, GetResult
+from quorate.dynamo.versions.record import decode_record
+from quorate.interface.store import OTHER_SEGMENT, KeysPage, KeysRequest, partitions_of_segment
+from quorate.metadata.users import covers
+from quorate.net.messages import Status
+from quorate.net.waits import Wait, pause, together
+from quorate.node.common.context import NodeContext
+from quorate.node.common.requests.get import result_of, without_unread
+from quorate.node.queries.listing.messages import (
+    UNKNOWN_DIGEST,
+    Scan,
+    ScannedKey,
+    ScannedPartition,
+    ScanPosition,
+    ScanReply,
+)
+from quorate.node.queries.listing.scanner import Scanner
+from quorate.storage.record_cache import Stored
+from quorate.values.versions.algebra import resolve_last_write_wins
+
+SETTLED_MS: Final = 500
+"""A delete of this age has normally reached all replicas."""
+_LEAVING_OUT_LEVEL: Final = 10
+_PASSING: Final = (Status.NOT_READY, Status.STALE_RING)
+
+Place = tuple[int, bytes]
+"""A position in the walk: (partition, the key at which to continue)."""
+Candidate = tuple[int, bytes, int]
+"""A key that may belong in the page: (partition, key, digest). The digest is `UNKNOWN_DIGEST` if replicas differ."""
+Found = dict[bytes, GetResult | None]
+"""The live keys, with their values if those were requested."""
+
+
+def encode_cursor(partition: int, begin: bytes) -> str:
+    return urlsafe_b64encode(partition.to_bytes(2, "big") + begin).decode().rstrip("=")
+
+
+def decode_cursor(cursor: str, partitions: int) -> tuple[int, bytes]:
+    """Return the position that a cursor stands for. Raises `CallerError`."""
+    if not cursor:
+        return 0, b""
+    raw = b""
+    if len(cursor) <= 2 * KEY_BYTES_MAX:
+        with suppress(ValueError):
+            raw = urlsafe_b64decode(cursor + "=" * (-len(cursor) % 4))
+    partition = int.from_bytes(raw[:2], "big")
+    if not 2 <= len(raw) <= 1 + STORAGE_KEY_BYTES_MAX or partition >= partitions:
+        raise CallerError("the cursor is malformed; pass the one that the previous page returned, unchanged")
+    return partition, raw[2:]
+
+
+class Listing:
+    """Collects one page."""
+
+    def __init__(self, node: NodeContext, scanner: Scanner, request: KeysRequest) -> None:
+        self._node = node
+        self._scanner = scanner
+        self._request = request
+        self._limit = min(request.limit, LIST_PAGE_KEYS_MAX)
+        self._timeout_ms = request.timeout_ms or node.ports.options.request_timeout_ms
+        self._started_ms = node.ports.clock.monotonic_ms()
+        self._deadline_ms = self._started_ms + self._timeout_ms
+        self._found: list[bytes] = []
+        self._results: list[GetResult] = []
+        self._read_bytes = 0
+        """The size of the values that the page holds."""
+        self._counted_bytes = 0
+        """How much of `_read_bytes` is already charged to the node's memory budget for clients."""
+        self._scanned: dict[bytes, Stored] = {}
+        """The `conflicts=none` records that this node has scanned. They are kept because a write may change the stored
+        ones before the peers reply."""
+        self._scanned_bytes = 0
+        self._begin, self._end = request.prefix + request.start, request.prefix + request.stop if request.stop else b""
+        self._last_partition = node.view.ring.partitions - 1
+        self._partition = 0
+        self._next_key = b""
+        self._asked: dict[int, list[int]] = {}
+        """The replicas that the latest request has asked, by partition."""
+        self._silent: dict[int, bool] = {}
+        """The members that have failed to answer. They are not asked again for this page."""
+        self._lagging: list[int] = []
+        """Those of `_silent` that are up, but are still catching up or have a newer ring than this node."""
+        self._leaves_out = node.view.level >= _LEAVING_OUT_LEVEL and not request.deleted
+        self._differed_at: bytes | None = None
+        """The last key that all replicas had reached when they last left out different records."""
+
+    async def page(self) -> KeysPage | Failure:
+        try:
+            self._begin_walk()
+        except CallerError as error:
+            return Failure("caller", str(error))
+        if len(self._request.prefix) > KEY_BYTES_MAX:
+            return KeysPage([], "")  # No key can have this prefix, and peers would refuse it.
+        if self._partition > self._last_partition:
+            return KeysPage([], "")  # This segment of a parallel scan has no partitions left.
+        began = self._partition, self._next_key
+        failure = await self._walk()
+        self._release_registers()
+        self._node.load.memory.end_read(self._counted_bytes)
+        if failure is not None and (self._partition, self._next_key) == began:
+            return failure  # If the walk has advanced, a failure only ends the page early.
+        cursor = "" if self._partition > self._last_partition else encode_cursor(self._partition, self._next_key)
+        keys = self._found
+        if self._request.bucket == ALL_BUCKETS:
+            keys = [canonical_name(*split_listed_key(ALL_BUCKETS, key)) for key in keys]
+        return KeysPage(keys, cursor, self._results)
+
+    async def _walk(self) -> Failure | None:
+        """Add keys to the page until it is full or late, or the walk has ended."""
+        while not isinstance(answers := await self._ask(), Failure):
+            if self._note_silent(answers):
+                continue  # Each retry has fewer members to ask, so the retries end.
+            if merged := self._merge(answers):
+                if failure := await self._decide(*merged):
+                    return failure
+                full = len(self._found) >= self._limit or self._read_bytes >= RANGE_BYTES_MAX
+                if self._partition > self._last_partition or full or self._is_late() or not self._count_bytes():
+                    return None
+            await pause(self._node.ports, 0)
+        return answers
+
+    def _begin_walk(self) -> None:
+        """Set the walk's first and last position from the cursor and the prefix. Raises `CallerError`."""
+        if self._limit < 1:
+            raise CallerError("limit must be at least 1")
+        request = self._request
+        partitions = self._node.view.ring.partitions
+        self._partition, self._next_key = decode_cursor(request.cursor, partitions)
+        slot = slot_of_tag(request.bucket, request.prefix)
+        if slot is not None:
+            self._last_partition = slot * partitions // SLOTS
+            if request.cursor and self._partition != self._last_partition:
+                raise CallerError(
+                    "the cursor is that of another listing; pass the same arguments as for the page before"
+                )
+            self._partition = self._last_partition
+        else:
+            self._enter_segment(partitions)
+        for bound in (request.start, request.stop):
+            if request.prefix and bound.startswith(request.prefix):
+                begins = request.prefix[:32].decode("utf-8", "replace")
+                raise CallerError(f"a range begins and ends with what follows '{begins}' in the keys: leave that out")
+            if len(request.prefix + bound) > KEY_BYTES_MAX:
+                raise CallerError(f"a key has at most {KEY_BYTES_MAX} bytes, so no range begins or ends with more")
+
+    def _enter_segment(self, partitions: int) -> None:
+        """Limit the walk to the partitions of `request.segment`, one part of a parallel scan. Raises `CallerError`."""
+        request = self._request
+        segment = partitions_of_segment(request.segment, partitions)
+        self._partition, self._last_partition = max(self._partition, segment.start), segment.stop - 1
+        if request.after and not request.cursor:
+            self._partition = check_tag(request.bucket, request.after) * partitions // SLOTS
+            self._next_key = request.after + b"\x00"
+            if self._partition not in segment:
+                raise CallerError(OTHER_SEGMENT)
+
+    async def _ask(self) -> Answers | Failure:
+        """Ask R replicas of each of the next partitions."""
+        end = min(self._partition + SCAN_PARTITIONS_MAX, self._last_partition + 1)
+        positions: dict[int, list[ScanPosition]] = {}
+        self._asked = {}
+        for partition in range(self._partition, end):
+            chosen = self._choose(partition)
+            if isinstance(chosen, Failure):
+                if self._asked:
+                    break  # The partitions before this one can be listed, so the page may end here.
+                return chosen
+            self._asked[partition] = chosen
+            position = self._position(partition)
+            for member in chosen:
+                positions.setdefault(member, []).append(position)
+        # Leave half of the time for asking others, in case these members do not answer.
+        remaining_ms = int(min(self._deadline_ms - self._node.ports.clock.monotonic_ms(), self._timeout_ms / 2))
+        if remaining_ms <= 0:
+            return self._node.peers.shortage("the keys could not be listed in time", [*self._silent], self._lagging, 0)
+        return await Wait[Answers](partial(self._send, positions, remaining_ms))
+
+    def _choose(self, partition: int) -> list[int] | Failure:
+        """Choose R replicas of the partition for each bucket that is being listed."""
+        node = self._node
+        asked: dict[int, bool] = {}
+        for bucket in node.view.listed(self._request.bucket, self._request.among):
+            placement = bucket.placements[partition]
+            readable = placement.coordinates and not node.bootstrap.may_lack_keys(partition, bucket.scheme)
+            readable = readable and not self._scanner.abstains(partition, self._request.bucket)
+            chosen = [node.ports.number] if readable else []
+            chosen += node.peers.nearest_first(placement.other_read_replicas, 0)
+            chosen = [member for member in chosen if member not in self._silent]
+            missing = [number for number in placement.read_replicas if number not in chosen]
+            # A cluster with fewer than r replicas can still list the partition, if all of them are available.
+            if len(chosen) < bucket.r and missing:
+                lagging = self._lagging if readable else [*self._lagging, node.ports.number]
+                spare = max(0, len(placement.read_replicas) - bucket.r)
+                return node.peers.shortage(f"partition {partition} cannot be listed", missing, lagging, spare)
+            asked.update(dict.fromkeys(chosen[: bucket.r], True))
+        return list(asked)
+
+    def _position(self, partition: int) -> ScanPosition:
+        """The part of a partition that has not been listed yet."""
+        begin, end = self._begin, self._end
+        if partition == self._partition and self._next_key:
+            if self._request.reverse:
+                end = self._next_key
+            else:
+                begin = max(begin, self._next_key)
+        return ScanPosition(partition, begin, end)
+
+    def _after(self, partition: int, key: bytes) -> Place:
+        """The position that follows `key`."""
+        if not self._request.reverse:
+            return partition, key + b"\x00"
+        return (partition, key) if key > self._begin else (partition + 1, b"")
+
+    def _send(
+        self, positions: dict[int, list[ScanPosition]], remaining_ms: int, done: Callable[[Answers], None]
+    ) -> None:
+        node = self._node
+        gather = GatherOperation(node.peers, remaining_ms, done)
+        questions: dict[int, Scan] = {}
+        now_ms = node.ports.clock.wall_ms()
+        for member, wanted in positions.items():
+            questions[member] = Scan(
+                gather.id,
+                remaining_ms,
+                node.view.version,
+                self._request.bucket,
+                self._request.prefix,
+                wanted,
+                self._limit - len(self._found) + 1,
+                now_ms,
+                self._request.reverse,
+                max(0, now_ms - SETTLED_MS) if self._leaves_out else 0,
+            )
+        gather.send(questions)
+        if (own := questions.get(node.ports.number)) is not None:
+            node.storage.tails.when_applied(own.bucket, partial(self._scan_here, gather, own))
+
+    def _scan_here(self, gather: GatherOperation, message: Scan, is_applied: bool) -> None:
+        own, reply = self._node.ports.number, ScanReply(message.id, Status.NOT_READY, [])
+        try:
+            if is_applied and own in gather.awaited:
+                scanned = self._scanner.scan(message)
+                self._keep_registers(scanned)
+                reply = ScanReply(message.id, Status.OK, scanned)
+        except StorageError:
+            self._node.ports.count("scans_failed")
+        gather.on_reply(own, reply)
+
+    def _keep_registers(self, scanned: list[ScannedPartition]) -> None:
+        """Save the `conflicts=none` records that this node has just scanned, to serve their values when the peers
+        reply.
+
+        This does nothing if the request wants no values, or if memory is short. Raises `StorageError`.
+        """
+        node, name = self._node, self._request.bucket
+        self._release_registers()
+        if not (self._request.values and node.view.bucket(name).serialised):
+            return
+        kept = {}
+        for listed in scanned:
+            for item in listed.keys:
+                key = storage_key(listed.partition, name, item.key)
+                if item.live and item.digest != UNKNOWN_DIGEST and (stored := node.storage.records.read(key)):
+                    kept[key] = stored
+        size_bytes = sum(len(stored[2]) for stored in kept.values())
+        if node.load.memory.begin_read(size_bytes):
+            self._scanned, self._scanned_bytes = kept, size_bytes
+
+    def _release_registers(self) -> None:
+        if self._scanned:
+            self._node.load.memory.end_read(self._scanned_bytes)
+            self._scanned = {}
+
+    def _note_silent(self, answers: Answers) -> bool:
+        """Remember the members that have failed to answer, and return True if there are any."""
+        asked_members = {member: True for asked in self._asked.values() for member in asked}
+        first = next(iter(self._asked))
+        silent = [
+            member
+            for member in asked_members
+            if member not in answers
+            or answers[member].status != Status.OK
+            or (member in self._asked[first] and all(found.partition != first for found in answers[member].partitions))
+        ]
+        if silent:
+            self._silent.update(dict.fromkeys(silent, True))
+            self._lagging += [member for member, answer in answers.items() if answer.status in _PASSING]
+        return bool(silent)
+
+    def _merge(self, answers: Answers) -> tuple[list[Candidate], Place] | None:
+        """Merge the replicas' lists for each partition, up to the last key that all R lists cover. Returns None if the
+        request must be repeated."""
+        listed: dict[int, dict[int, ScannedPartition]] = {}
+        for member, message in answers.items():
+            if message.status == Status.OK:
+                for scanned in message.partitions:
+                    listed.setdefault(scanned.partition, {})[member] = scanned
+        room = self._limit - len(self._found)
+        candidates: list[Candidate] = []
+        reached: Place | None = None
+        for partition, asked in self._asked.items():
+            found = [listed.get(partition, {}).get(member) for member in asked]
+            whole = [scanned for scanned in found if scanned is not None]
+            if len(whole) < len(asked):
+                break
+            merged, end = merge_partition(whole, self._request.reverse)
+            if any(scanned.left_out != whole[0].left_out for scanned in whole):
+                if reached is not None:
+                    break
+                # One replica may merely know fewer runs, and then gets further each time. Otherwise all must list
+                # every key.
+                self._leaves_out = end is not None and end != self._differed_at and not self._is_late()
+                self._differed_at = end
+                return None
+            candidates += self._candidates(partition, merged)
+            reached = (partition + 1, b"") if end is None else self._after(partition, end)
+            if end is not None or len(candidates) > room:
+                break
+        assert reached is not None, "every replica lists at least the first partition that it was asked for"
+        return candidates, reached
+
+    def _is_late(self) -> bool:
+        return self._node.ports.clock.monotonic_ms() - self._started_ms >= LIST_PAGE_MS
+
+    def _candidates(self, partition: int, merged: list[ScannedKey]) -> list[Candidate]:
+        """The keys of `merged` that may be live."""
+        view = self._node.view
+        if view.has_bucket_epochs:
+            is_live = view.bucket_epochs.is_live
+            merged = [item for item in merged if is_live(split_listed_key(self._request.bucket, item.key)[0])]
+        if among := self._request.among:
+            names = [bucket_name(split_listed_key(self._request.bucket, item.key)[0]) for item in merged]
+            wanted = {name: any(covers(pattern, name) for pattern in among) for name in dict.fromkeys(names)}
+            merged = [item for item, name in zip(merged, names, strict=True) if wanted[name]]
+        if not view.has_registers:
+            return [(partition, item.key, item.digest) for item in merged if item.live]
+        candidates = []
+        for item in merged:
+            bucket = view.bucket(split_listed_key(self._request.bucket, item.key)[0])
+            # Let a get decide if the replicas differ or the partition is moving. A moving partition needs a majority of
+            # both its old and its new replicas, and the scan asked only one set.
+            if bucket.serialised and (item.digest == UNKNOWN_DIGEST or bucket.placements[partition].sides):
+                candidates.append((partition, item.key, UNKNOWN_DIGEST))
+            elif item.live or self._request.deleted:
+                candidates.append((partition, item.key, item.digest))
+        return candidates
+
+    async def _decide(self, candidates: list[Candidate], reached: Place) -> Failure | None:
+        """Read the keys on which replicas differ, or all keys if values are wanted. Then add them to the page."""
+        found: Found = {}
+        doubtful: list[bytes] = []
+        for index, (partition, key, digest) in enumerate(candidates, start=1):
+            agreed = digest != UNKNOWN_DIGEST
+            result = self._read_here(partition, key, digest) if agreed and self._request.values else None
+            if not agreed or (result is None and self._request.values):
+                doubtful.append(key)
+            elif result is None or result.found:
+                found[key] = result
+            if index < len(candidates) and (
+                len(self._found) + len(found) >= self._limit
+                or len(doubtful) >= max(self._limit, LISTED_READS_MAX)
+                or self._read_bytes >= RANGE_BYTES_MAX
+            ):
+                candidates, reached = candidates[:index], self._after(partition, key)
+                break
+        self._release_registers()
+        if failure := await self._read(doubtful, found):
+            return failure
+        self._take(candidates, found, reached)
+        return None
+
+    def _read_here(self, partition: int, key: bytes, digest: int) -> GetResult | None:
+        """Read a key from this node's own record. Returns None if a get is needed."""
+        node, name = self._node, self._request.bucket
+        if node.ports.number not in self._asked[partition]:
+            return None
+        stored_key = storage_key(partition, name, key)
+        try:
+            stored = self._scanned.get(stored_key) or node.storage.records.read_written(stored_key)
+            if stored is None or (stored[0] != digest and node.view.bucket(name).serialised):
+                return None
+            record = decode_record(stored[2])
+        except (StorageError, msgspec.DecodeError):
+            return None
+        self._read_bytes += len(stored[2])
+        bucket = node.view.bucket(name)
+        if bucket.shows_one:
+            record = resolve_last_write_wins(record)
+        now_ms = node.ports.clock.wall_ms()
+        result = result_of(record, stored_key, now_ms, bucket.serialised)
+        return without_unread(node, stored_key, record, result, now_ms)
+
+    async def _read(self, keys: list[bytes], found: Found) -> Failure | None:
+        """Read `keys` with a quorum, some at a time, and add those that hold a value to `found`."""
+        failures: list[Failure] = []
+
+        def get(key: bytes, timeout_ms: int, done: Callable[[None], None]) -> None:
+            def on_result(result: GetResult | Failure) -> None:
+                if isinstance(result, Failure):
+                    failures.append(result)
+                elif result.found or self._request.deleted:
+                    found[key] = result if self._request.values else None
+                    if self._request.values:
+                        self._read_bytes += len(msgspec.msgpack.encode(result))
+                done(None)
+
+            self._node.get(GetRequest(*split_listed_key(self._request.bucket, key), 0, timeout_ms), on_result)
+
+        for first in range(0, len(keys), LISTED_READS_MAX):
+            if not self._count_bytes():
+                return Failure("overloaded", NO_ROOM, [], 1_000)
+            remaining_ms = max(1, int(self._deadline_ms - self._node.ports.clock.monotonic_ms()))
+            await together(Wait(partial(get, key, remaining_ms)) for key in keys[first : first + LISTED_READS_MAX])
+            if failures:
+                return failures[0]
+        return None
+
+    def _take(self, candidates: list[Candidate], found: Found, reached: Place) -> None:
+        """Add the live keys to the page, up to its limit, and advance the walk."""
+        for index, (partition, key, _) in enumerate(candidates, start=1):
+            if key not in found:
+                continue
+            self._found.append(key)
+            result = found[key]
+            if result is not None:
+                self._results.append(result)
+            if len(self._found) == self._limit:
+                if index < len(candidates):
+                    reached = self._after(partition, key)
+                break
+        self._partition, self._next_key = reached
+
+    def _count_bytes(self) -> bool:
+        """Charge the page's values to the memory budget for clients. Returns False if there is no room."""
+        more = self._read_bytes - self._counted_bytes
+        if more and not self._node.load.memory.begin_read(more):
+            return False
+        self._counted_bytes = self._read_bytes
+        return True
+
+
+def merge_partition(lists: list[ScannedPartition], reverse: bool = False) -> tuple[list[ScannedKey], bytes | None]:
+    """Merge several replicas' lists of one partition. Also returns the last key that all have reached (None: the end).
+
+    A merged key is live if any replica lists it as live, and has `UNKNOWN_DIGEST` unless all list the same digest.
+    """
+    ends = [scanned.keys[-1].key for scanned in lists if not scanned.complete]
+    end = (max(ends) if reverse else min(ends)) if ends else None
+    by_key: dict[bytes, list[ScannedKey]] = {}
+    for scanned in lists:
+        for item in scanned.keys:
+            if end is None or (item.key >= end if reverse else item.key <= end):
+                by_key.setdefault(item.key, []).append(item)
+    merged = []
+    for key in sorted(by_key, reverse=reverse):
+        items = by_key[key]
+        first = items[0]
+        if items.count(first) == len(lists):
+            merged.append(first)
+        else:
+            merged.append(ScannedKey(key, UNKNOWN_DIGEST, any(item.live for item in items)))
+    return merged, end

@@ -1,0 +1,81 @@
+"""The messages that list keys."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from quorate.base.errors import PeerError
+from quorate.base.limits import SCAN_PARTITIONS_MAX
+from quorate.base.ranges import BucketOrAll, Count, Hash, KeyBegin, KeyPart, ListedKey, Partition
+from quorate.net.checks import Checks
+from quorate.net.messages import PeerReply, PeerRequest
+
+SCAN_KEYS_MAX: Final = 10_000
+"""Maximum number of keys that one `Scan` may ask for."""
+
+
+class ScanPosition(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The keys of `partition` with `begin` ≤ key < `end`. An empty `end` means no upper bound."""
+
+    partition: Partition
+    begin: KeyBegin
+    end: KeyBegin = b""
+
+
+UNKNOWN_DIGEST: Final = 0
+"""Sent as the digest of a record that may be damaged or not yet decided. The coordinator then reads the key."""
+
+
+class ScannedKey(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A key in a replica's list. `live` is False for a tombstone or an expired value.
+
+    Such a key is listed only in a `conflicts=none` bucket, or as the last key, to show how far the scan came.
+    """
+
+    key: ListedKey
+    digest: Hash
+    live: bool
+
+
+class ScannedPartition(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """One replica's keys of one partition. `complete` is false if there may be keys after the last one listed."""
+
+    partition: Partition
+    keys: Annotated[list[ScannedKey], Meta(max_length=SCAN_KEYS_MAX)]
+    complete: bool
+    left_out: Hash = 0
+    """The XOR of the digests of the dead `conflicts=none` records that are not listed (`dead_runs`)."""
+
+
+class ScanReply(PeerReply, frozen=True, tag=9):
+    """The keys of each partition, in the order asked. Partitions beyond the scan's limit are left out."""
+
+    partitions: Annotated[list[ScannedPartition], Meta(max_length=SCAN_PARTITIONS_MAX)]
+
+    def check(self, checks: Checks) -> None:
+        checks.partitions(scanned.partition for scanned in self.partitions)
+        if any(not scanned.complete and not scanned.keys for scanned in self.partitions):
+            raise PeerError("a peer listed no key of a partition, and says that there are more")
+
+
+class Scan(PeerRequest, frozen=True, tag=8):
+    """Asks a replica for up to `limit` keys, in order, from one bucket or from all buckets (`keyspace.ALL_BUCKETS`)."""
+
+    bucket: BucketOrAll
+    prefix: KeyPart
+    positions: Annotated[list[ScanPosition], Meta(max_length=SCAN_PARTITIONS_MAX)]
+    limit: Annotated[int, Meta(ge=1, le=SCAN_KEYS_MAX)]
+    now_ms: Count = 0
+    """The coordinator's Unix time, so that all replicas agree on which values have expired. 0 means their own."""
+    reverse: bool = False
+    """True to list the keys in descending order."""
+    horizon_ms: Count = 0
+    """Leave out the records that were already dead at this Unix time. With 0, none are left out."""
+
+    replies = (ScanReply,)
+
+    def check(self, checks: Checks) -> None:
+        checks.partitions(position.partition for position in self.positions)

@@ -1,0 +1,205 @@
+"""A replica's part in listing keys: it scans its own records for the coordinator (`listing`)."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.keyspace import (
+    ALL_BUCKETS,
+    bucket_of_storage_key,
+    is_storage_key,
+    listed_key,
+    prefix_end,
+    split_storage_key,
+    storage_key,
+)
+from quorate.base.limits import LISTED_BYTES_MAX, LISTED_RECORDS_MAX
+from quorate.base.ports import Space
+from quorate.dynamo.quorum.replica import is_current
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record import Record, decode_record
+from quorate.net.messages import Status
+from quorate.node.common.context import NodeContext
+from quorate.node.queries.listing.dead_runs import Crossing, DeadRuns
+from quorate.node.queries.listing.messages import (
+    UNKNOWN_DIGEST,
+    Scan,
+    ScannedKey,
+    ScannedPartition,
+    ScanPosition,
+    ScanReply,
+)
+from quorate.replica.bucket_ranges import live_records
+from quorate.replica.retries.deduplication import attempts_in_doubt
+from quorate.storage.envelope import unpack
+from quorate.values.expiry.key_epochs import lives
+from quorate.values.registers.registers import is_being_written
+from quorate.values.versions.algebra import resolve_last_write_wins
+from quorate.values.versions.contexts import context_of
+
+
+class _ScanBudget:
+    """How many more keys one scan may list, and how many more records and bytes it may read."""
+
+    def __init__(self, keys: int) -> None:
+        self.keys = keys
+        self.records = LISTED_RECORDS_MAX
+        self.size_bytes = LISTED_BYTES_MAX
+
+    def spent(self) -> bool:
+        return self.keys <= 0 or self.records <= 0 or self.size_bytes <= 0
+
+
+def _empty_reply(number: int, status: int) -> ScanReply:
+    return ScanReply(number, status, [])
+
+
+def _name(listed: bytes, stored_key: bytes) -> bytes:
+    """The key as it appears in a listing of the bucket `listed`."""
+    return stored_key[2:] if listed == ALL_BUCKETS else split_storage_key(stored_key)[2]
+
+
+def _dead_ms(record: Record, horizon_ms: int) -> int:
+    """A Unix time from which `record` is dead and unchanged, or 0 if it was not yet so at `horizon_ms`."""
+    written_ms = context_of(record).time >> LOGICAL_BITS
+    if written_ms > horizon_ms or lives(record, horizon_ms):
+        return 0
+    return horizon_ms if lives(record, written_ms) else written_ms
+
+
+class Scanner:
+    """Lists the keys of this node's partitions, for itself and for peers."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._view = node.view
+        self._storage = node.storage
+        self._partitions = node.view.ring.partitions
+        self._send = node.ports.transport.send
+        self._dead = DeadRuns(node.storage.commits)
+        self._dead_version = 0
+
+    def scan(self, message: Scan) -> list[ScannedPartition]:
+        """List the requested live keys, partition by partition, until the limit or the scan's budget is reached.
+
+        An incomplete list ends with the last key that was examined, live or not. Deleted keys of `conflicts=none`
+        buckets are listed too, because a majority may not have accepted the delete. Raises `StorageError`.
+        """
+        self._storage.commits.flush()
+        if self._dead_version != self._view.version:  # A bucket's properties decide which of its records are dead.
+            self._dead.clear()
+            self._dead_version = self._view.version
+        now_ms = message.now_ms or self._node.ports.clock.wall_ms()
+        found: list[ScannedPartition] = []
+        budget = _ScanBudget(message.limit)
+        for position in message.positions:
+            if budget.spent():
+                break
+            found.append(self._scan_partition(message, position, budget, now_ms))
+        return found
+
+    def _scan_partition(
+        self, message: Scan, position: ScanPosition, budget: _ScanBudget, now_ms: int
+    ) -> ScannedPartition:
+        view, bucket, partition = self._view, message.bucket, position.partition
+        begin = listed_key(partition, bucket, message.prefix)
+        end = prefix_end(begin)
+        begin = max(begin, listed_key(partition, bucket, position.begin))
+        if position.end:
+            end = min(end, listed_key(partition, bucket, position.end))
+        keys: list[ScannedKey] = []
+        dead: ScannedKey | None = None
+        mixed = bucket == ALL_BUCKETS and view.has_bucket_epochs
+        engine = self._node.ports.engine
+        scan = partial(live_records, engine, view.bucket_epochs) if mixed else partial(engine.scan, Space.DATA)
+        crossing = Crossing(self._dead, begin, end, message.reverse, message.horizon_ms)
+        for stored_key, stored in crossing.records(scan):
+            if budget.spent():
+                return ScannedPartition(partition, keys if dead is None else [*keys, dead], False, crossing.digest)
+            budget.records -= 1
+            budget.size_bytes -= len(stored)
+            if not is_storage_key(stored_key, self._partitions):
+                continue  # Skip a malformed key stored by an earlier release: peers would refuse a reply with it.
+            found, record = self._look_at(bucket, stored_key, stored, now_ms)
+            is_register = view.has_registers and view.bucket_of(stored_key).serialised
+            if mixed and not view.bucket_epochs.is_live(bucket_of_storage_key(stored_key)):
+                dead = ScannedKey(found.key, found.digest, False)
+                continue
+            dead_ms = 0 if record is None or found.live else _dead_ms(record, message.horizon_ms)
+            if is_register and not self._is_vote(stored_key):
+                found = ScannedKey(found.key, UNKNOWN_DIGEST, found.live)
+            elif dead_ms and not (is_register and view.bucket_of(stored_key).placements[partition].sides):
+                # Registers of a moving partition stay in the list: only a get asks both majorities.
+                last = crossing.leave_out(stored_key, found.digest if is_register else 0, dead_ms)
+                dead = found if last == stored_key else ScannedKey(_name(bucket, last), UNKNOWN_DIGEST, False)
+                continue
+            dead = None if found.live or is_register else found
+            if dead is None:
+                keys.append(found)
+                budget.keys -= found.live
+        return ScannedPartition(partition, keys, True, crossing.digest)
+
+    def _is_vote(self, key: bytes) -> bool:
+        """True if this node's copy of a `conflicts=none` key is durable, and counts towards a Paxos majority."""
+        return key not in self._storage.registers.syncing and not self._storage.registers.doubts(key)
+
+    def _look_at(
+        self, listed: bytes, stored_key: bytes, stored: bytes, now_ms: int
+    ) -> tuple[ScannedKey, Record | None]:
+        """Return the record's entry for the list, and the record. One that is damaged or undecided gets
+        `UNKNOWN_DIGEST` and None, so the coordinator reads the key."""
+        bucket, key = bucket_of_storage_key(stored_key), _name(listed, stored_key)
+        try:
+            digest, _, body = unpack(stored_key, stored)
+            if is_being_written(body):
+                return ScannedKey(key, UNKNOWN_DIGEST, True), None
+            record = decode_record(body)
+            if attempts_in_doubt(record):
+                return ScannedKey(key, UNKNOWN_DIGEST, True), None
+            if self._view.bucket(bucket).last_write_wins:
+                # Resolve the siblings as a get would. They may date from before the bucket became last-write-wins.
+                record = resolve_last_write_wins(record)
+            return ScannedKey(key, digest, lives(record, now_ms)), record
+        except DamagedRecord:
+            self._storage.records.on_damaged(stored_key)
+            return ScannedKey(key, UNKNOWN_DIGEST, True), None
+        except msgspec.DecodeError:
+            # The checksum is right, so the record was already invalid when stored. `node.upkeep.tombstones.sweep`
+            # reports it.
+            return ScannedKey(key, UNKNOWN_DIGEST, False), None
+
+    def abstains(self, partition: int, bucket: bytes) -> bool:
+        """True if this node must not list `bucket` in `partition`, because it may have lost `conflicts=none` writes
+        there."""
+        if not self._view.has_registers:
+            return False
+        names = [bucket] if bucket != ALL_BUCKETS else [DEFAULTS, *self._view.named()]
+        return any(
+            self._view.bucket(name).serialised and self._storage.registers.abstains(storage_key(partition, name, b""))
+            for name in names
+        )
+
+    def on_scan(self, member: int, message: Scan, age_ms: float) -> None:
+        self._storage.tails.when_applied(message.bucket, partial(self._answer, member, message, age_ms))
+
+    def _answer(self, member: int, message: Scan, age_ms: float, is_applied: bool) -> None:
+        if not is_current(self._node.parts, member, message, age_ms, _empty_reply):
+            return
+        scheme = max(self._view.listed(message.bucket), key=lambda view: view.n_max).scheme
+        if not is_applied or any(
+            self._node.bootstrap.may_lack_keys(position.partition, scheme)
+            or self.abstains(position.partition, message.bucket)
+            for position in message.positions
+        ):
+            self._send(member, ScanReply(message.id, Status.NOT_READY, []))
+            return
+        try:
+            partitions = self.scan(message)
+        except StorageError:
+            self._send(member, ScanReply(message.id, Status.FENCED, []))
+            return
+        self._send(member, ScanReply(message.id, Status.OK, partitions))

@@ -1,0 +1,207 @@
+"""Announces keys when they expire. An expiry is no write, so it needs a timer.
+
+While any node listens for expiries, every replica keeps a row on disk for each TTL, ordered by time. Writes maintain
+the rows, and one scan adds those of the keys that were already stored. Rows of an earlier *run* are deleted unread.
+
+When a row is due, the key's first usable replica reads the key from a quorum, since it may have missed a new TTL.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import bucket_name, is_storage_key, prefix_end, split_storage_key
+from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
+from quorate.base.ports import Space
+from quorate.dynamo.requests import GetRequest, GetResult
+from quorate.dynamo.versions.record import decode_record
+from quorate.interface.notifications.protocol import Event
+from quorate.net.waits import Wait, admission, pause, run, together
+from quorate.node.common.context import NodeContext
+from quorate.storage.commit_queue import no_waiter
+from quorate.storage.element_types import Expiry, Paged
+from quorate.storage.envelope import unpack
+from quorate.values.elements.elements import HASH
+from quorate.values.expiry.fields import summary_of
+from quorate.values.plain.results import got
+
+log = logging.getLogger(__name__)
+
+ROWS: Final = b"expiries "
+"""Followed by the run, the time and the storage key."""
+CHECK_MS: Final = 100
+_RETRY_MS: Final = 1_000
+_LATE_MS: Final = 10_000
+"""A record that arrives more than this long after its expiry gets no row."""
+_FIRED_MAX: Final = 100_000
+_END: Final = b"\xff\xff\xff"
+_KEY: Final = b"k"
+_FIELD: Final = b"f"
+"""The value of a row: what expires."""
+
+
+def _field_expiries_in(found: GetResult) -> list[int]:
+    """Return when the fields of a hash expire. A large hash shows only its first such time."""
+    elements = () if found.collection is None else found.collection.elements
+    if elements and isinstance(elements[0].value, Paged):
+        return [summary_of(elements[0].value)[1]] if elements[0].name.startswith(HASH) else []
+    return [one.value.expiry_ms for one in elements if type(one.value) is Expiry]
+
+
+def _expiries_in(found: GetResult) -> set[int]:
+    return {value.expiry_ms for value in ([found.collection] if found.collection else found.siblings)} - {0}
+
+
+class Expiries:
+    def __init__(self, node: NodeContext, announce: Callable[[bytes, bytes, Iterable[Event]], None]) -> None:
+        self._node, self._announce = node, announce
+        self._ports, self._commits = node.ports, node.storage.commits
+        self._run = b""
+        """The prefix of the current run's rows. Empty while no node listens."""
+        self._since_ms = self._next_ms = 0
+        """When the run began, and a time before which it has no row."""
+        self._scanned = _END
+        self._fired: set[bytes] = set()
+        """The rows that were due before the scan reached their keys. The scan must not add them again."""
+        self._works = self.stopped = False
+
+    def switch(self, on: bool) -> None:
+        if on == bool(self._run):
+            return
+        self._run = ROWS + self._ports.rng.token_bytes(8) if on else b""
+        self._since_ms = self._next_ms = self._ports.clock.wall_ms()
+        self._scanned, self._commits.observe = (b"", self._on_writes) if on else (_END, None)
+        if not self._works:
+            self._works = True
+            run(self._fire_while_on())
+        run(self._scan(self._run))
+
+    def _row(self, due_ms: int, key: bytes) -> bytes:
+        return self._run + due_ms.to_bytes(8, "big") + key
+
+    def _add(self, due_ms: int, key: bytes, what: bytes) -> None:
+        self._next_ms = min(self._next_ms, due_ms)
+        self._commits.put_meta(self._row(due_ms, key), what)
+
+    def _expiries(self, key: bytes, stored: bytes | None, since_ms: int) -> dict[int, bytes]:
+        """Return the times after `since_ms` at which a stored record's values or fields expire."""
+        if stored is None or not is_storage_key(key, self._node.view.ring.partitions):
+            return {}
+        try:
+            record = decode_record(unpack(key, stored)[2])
+        except (DamagedRecord, msgspec.DecodeError):
+            return {}  # Repair will write the record again.
+        found = got(record, 0, self._ports.clock.wall_ms())
+        found = found if found.found else got(record, 0, since_ms)
+        fields = {due_ms: _FIELD for due_ms in _field_expiries_in(found) if due_ms > since_ms}
+        return fields | dict.fromkeys(_expiries_in(found), _KEY)
+
+    def _on_writes(self, written: Mapping[bytes, bytes | None]) -> None:
+        """Update the rows in the batch that stores these records. A row that is due stays: its key has expired."""
+        now_ms = self._ports.clock.wall_ms()
+        since_ms = max(self._since_ms, now_ms - _LATE_MS)
+        try:
+            before = self._ports.engine.get_many(Space.DATA, list(written))
+        except StorageError:
+            before = [None] * len(written)
+        for (key, stored), replaced in zip(written.items(), before, strict=True):
+            old, new = self._expiries(key, replaced, since_ms), self._expiries(key, stored, since_ms)
+            for due_ms in new.keys() - old:
+                self._add(due_ms, key, new[due_ms])
+            for due_ms in old.keys() - new:
+                if due_ms > now_ms:
+                    self._commits.put_meta(self._row(due_ms, key), None)
+
+    def _chunk(self, space: Space, begin: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
+        """Return the first rows of a range, after the queued writes are stored. Raises `StorageError`."""
+        self._commits.flush()
+        chunk, size_bytes = [], 0
+        for row in islice(self._ports.engine.scan(space, begin, end), SCAN_CHUNK_RECORDS) if begin < end else ():
+            chunk.append(row)
+            if (size_bytes := size_bytes + len(row[1])) >= SCAN_CHUNK_BYTES:
+                break
+        return chunk
+
+    async def _scan(self, own_run: bytes) -> None:
+        """Add the rows of the stored keys, and then delete those of other runs."""
+        removed = ROWS
+        while True:
+            await admission(self._ports, self._node.load.background, 1)
+            await pause(self._ports, _RETRY_MS if self._node.read_only_mode.reason else 0)
+            if self.stopped or self._run != own_run:
+                return
+            try:
+                if self._scanned != _END:
+                    self._add_stored()
+                elif rows := self._chunk(Space.META, removed, prefix_end(ROWS)):
+                    others = [row for row, _ in rows if not (own_run and row.startswith(own_run))]
+                    removed = others[-1] if others else prefix_end(own_run)
+                    self._remove(others)
+                else:
+                    return
+            except StorageError as error:
+                log.error("cannot find the keys with a TTL, so their expiries are not announced: %s", error)
+                return
+
+    def _add_stored(self) -> None:
+        chunk = self._chunk(Space.DATA, self._scanned, _END)
+        for key, stored in chunk:
+            for due_ms, what in self._expiries(key, stored, self._since_ms).items():
+                if self._row(due_ms, key) not in self._fired:
+                    self._add(due_ms, key, what)
+        self._scanned = chunk[-1][0] + b"\0" if chunk else _END
+        if not chunk:
+            self._fired.clear()
+
+    def _remove(self, rows: Iterable[bytes]) -> None:
+        for row in rows:
+            self._commits.put_meta(row, None)
+        self._commits.wait(False, no_waiter, None)
+
+    async def _fire_while_on(self) -> None:
+        delay_ms = CHECK_MS
+        while True:
+            await pause(self._ports, delay_ms)
+            if self.stopped or not self._run:
+                break
+            now_ms, at = self._ports.clock.wall_ms(), len(self._run)
+            try:
+                due = dict(self._chunk(Space.META, self._row(self._next_ms, b""), self._row(now_ms, b"")))
+                self._next_ms = int.from_bytes(max(due)[at : at + 8], "big") if due else now_ms
+            except StorageError:
+                due = {}
+            delay_ms = 0 if due and not self._commits.failed else CHECK_MS
+            self._remove(due)
+            if self._scanned != _END and len(self._fired) < _FIRED_MAX:
+                self._fired.update(due)
+            await together([Wait(partial(self._fire, row[at + 8 :], what, now_ms)) for row, what in due.items()])
+        self._works = False
+
+    def _fire(self, key: bytes, what: bytes, now_ms: int, done: Callable[[None], None]) -> None:
+        node, (_, stored_bucket, name) = self._node, split_storage_key(key)
+        bucket, replicas = bucket_name(stored_bucket), node.view.placement_of(key).read_replicas
+
+        def on_result(found: GetResult | Failure) -> None:
+            if isinstance(found, Failure) or min(_expiries_in(found), default=now_ms) < now_ms:
+                # The key cannot be read, or its coordinator's clock is behind.
+                if self._run:
+                    self._add(now_ms + (_RETRY_MS if isinstance(found, Failure) else CHECK_MS), key, what)
+            elif what == _FIELD:
+                self._announce(bucket, name, [("h", b"hexpired"), *[("g", b"del")] * (not found.found)])
+            else:
+                self._announce(bucket, name, () if found.found else [("x", b"expired")])
+            done(None)
+
+        is_live = node.view.bucket_epochs.live(bucket) == stored_bucket
+        if is_live and node.peers.first_usable(replicas) == self._ports.number:
+            node.get(GetRequest(bucket, name), on_result)
+        else:
+            done(None)

@@ -1,0 +1,246 @@
+"""Sends announced changes to the nodes that listen, and makes sure that a listener notices a loss.
+
+A listener renews a lease at every member each second. The reply has the number of messages that it should have
+received. So one comparison detects a dropped message, a broken connection, a restart and a lapsed lease. A listener
+also assumes a loss if a member stops answering it, and for as long as only other members can reach that one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.failure import Failure
+from quorate.base.keyspace import bucket_name, split_storage_key
+from quorate.base.limits import PUBLISHED_WAITING_BYTES_MAX
+from quorate.dynamo.gossip.answers import Answers, ask, serve
+from quorate.interface.notifications.messages import (
+    CHANGES_PER_MESSAGE,
+    Changed,
+    FrontEndAsk,
+    FrontEndReply,
+    KeysChanged,
+    Listen,
+    ListenReply,
+)
+from quorate.interface.notifications.protocol import LEVEL, NEEDS_LEVEL, SUBSCRIBES, TRACKS, Event, FrontEnd
+from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.redis_settings import RedisSettings
+from quorate.net.waits import run
+from quorate.node.common.context import NodeContext
+from quorate.node.common.ring.decisions import RingDecisions
+from quorate.node.queries.notifications.expiries import Expiries
+from quorate.values.indexes.declarations import feed_in
+
+RENEWAL_MS: Final = 1_000
+LEASE_MS: Final = 10_000
+_ANSWER_MS: Final = 2_000
+_DOUBT_MS: Final = 2_000
+"""How long after `doubt` listeners keep assuming losses, because a write with an unknown outcome may land late."""
+_FEED_EVENTS: Final = {b"del": b"del", b"rename_from": b"del", b"expired": b"expired"}
+"""A bucket with a change feed publishes events even if their class is off: these, and `set` for all others."""
+
+
+class _Lease(msgspec.Struct):
+    sequence: int
+    interest: int = 0
+    ends_ms: float = 0.0
+
+
+class NotificationService:
+    """Implements `protocol.Notifications`. This node holds a lease at itself, like at any other member."""
+
+    def __init__(self, node: NodeContext, decisions: RingDecisions) -> None:
+        self._node, self._decisions = node, decisions
+        self._ports, self._view, self._peers = node.ports, node.view, node.peers
+        self._front_end: FrontEnd | None = None
+        self.expiries = Expiries(node, self.announce)
+        self.interest = 0
+        self._leases: dict[int, _Lease] = {}
+        self._queued: list[Changed] = []
+        self._doubt_ends_ms = 0.0
+        self._ticks = False
+        self._confirmed = 0
+        """The part of this node's interest that the members know."""
+        self._sequences: dict[int, int] = {}
+        """For each member, the `ListenReply.sequence` to expect if nothing was lost."""
+        self._answered: set[int] = set()
+        self._metadata = node.view.metadata
+        dispatch = node.peers.dispatch
+        dispatch.register({Listen: self._on_listen, ListenReply: self._on_listen_reply, KeysChanged: self._on_changed})
+        serve(node.peers, FrontEndAsk, self._answer)
+
+    def attach(self, front_end: FrontEnd) -> None:
+        self._front_end = front_end
+        front_end.set_announcing(bool(self.interest))
+
+    @property
+    def settings(self) -> RedisSettings:
+        return self._view.metadata.redis
+
+    def configure(self, changes: dict[str, object], reply: Callable[[Failure | None], None]) -> None:
+        run(self._configure(changes), reply)
+
+    async def _configure(self, changes: dict[str, object]) -> Failure | None:
+        def changed(present: ClusterMetadata) -> ClusterMetadata:
+            return replace(present.next_version(), used_redis=replace(present.redis, **changes))
+
+        if self._view.serves and replace(self.settings, **changes) == self.settings:
+            return None
+        if self._view.serves and self._view.level < LEVEL:
+            return Failure("caller", NEEDS_LEVEL)
+        return await self._decisions.apply(changed)
+
+    def on_ring(self) -> None:
+        before, self._metadata = self._metadata, self._view.metadata
+        # Deleting, replacing or converting a bucket changes its keys without a write.
+        if (before.bucket_epochs, before.buckets) != (self._metadata.bucket_epochs, self._metadata.buckets):
+            self._lose()
+        self.renew()
+        self._follow_leases()
+
+    # --- Announcing ---
+
+    def announce(self, bucket: bytes, key: bytes, events: Iterable[Event] = (), client: int = 0) -> None:
+        published = self._published(bucket, events) if self.interest & SUBSCRIBES else {}
+        changes = [Changed(bucket, key, client, event, channels) for event, channels in published.items()]
+        if changes or self.interest & TRACKS:
+            if not self._queued:
+                self._ports.scheduler.call_soon(self._send)
+            self._queued += changes or [Changed(bucket, key, client)]
+
+    def _published(self, bucket: bytes, events: Iterable[Event]) -> dict[bytes, bytes]:
+        """Return the events that the settings ask for, each with its channels."""
+        letters = self.settings.events
+        if feed_in(self._view.metadata.indexes.get(bucket, ())):
+            return {name if kind in letters else _FEED_EVENTS.get(name, b"set"): b"KE" for kind, name in events}
+        channels = b"K" * ("K" in letters) + b"E" * ("E" in letters)
+        return {name: channels for kind, name in events if channels and kind in letters}
+
+    def on_late_copy(self, key: bytes) -> None:
+        """Invalidate a storage key that has reached a replica late. A client may have cached the older value since the
+        write was announced."""
+        if self.interest & TRACKS:
+            _, bucket, name = split_storage_key(key)
+            self.announce(bucket_name(bucket), name)
+
+    def doubt(self) -> None:
+        self._doubt_ends_ms = self._ports.clock.monotonic_ms() + _DOUBT_MS
+
+    def _send(self) -> None:
+        queued, self._queued, transport = self._queued, [], self._ports.transport
+        for begin in range(0, len(queued), CHANGES_PER_MESSAGE):
+            message = KeysChanged(queued[begin : begin + CHANGES_PER_MESSAGE])
+            for member, lease in self._leases.items():
+                lease.sequence += 1
+                if member == self._ports.number:
+                    self._on_changed(member, message, 0.0)
+                elif transport.waiting_bytes(member) > PUBLISHED_WAITING_BYTES_MAX:
+                    self._ports.count("published_messages_dropped")
+                else:
+                    transport.send(member, message)
+
+    def _on_listen(self, member: int, message: Listen, age_ms: float) -> None:
+        usable = list(filter(self._peers.usable, self._view.other_numbers))
+        self._peers.send(member, ListenReply(message.id, self._lease(member, message.interest), usable))
+
+    def _lease(self, member: int, interest: int) -> int:
+        """Grant or renew a lease, and return its sequence number."""
+        now_ms = self._ports.clock.monotonic_ms()
+        lease = self._leases.get(member) or _Lease(self._ports.rng.below(1 << 52))
+        self._leases[member] = lease
+        lease.sequence += now_ms < self._doubt_ends_ms or bool(interest & ~lease.interest & TRACKS)
+        lease.interest, lease.ends_ms = interest, now_ms + LEASE_MS
+        self._follow_leases()
+        if not self._ticks:
+            self._ticks = True
+            self._ports.scheduler.call_later(RENEWAL_MS, self._tick)
+        return lease.sequence
+
+    def _tick(self) -> None:
+        self.renew()
+        now_ms = self._ports.clock.monotonic_ms()
+        self._leases = {member: lease for member, lease in self._leases.items() if lease.ends_ms > now_ms}
+        self._follow_leases()
+        self._ticks = bool(self._leases)
+        if self._ticks:
+            self._ports.scheduler.call_later(RENEWAL_MS, self._tick)
+
+    def _follow_leases(self) -> None:
+        self.interest, metadata = 0, self._view.metadata
+        feeds = bool(self._leases) and any(map(feed_in, metadata.indexes.values()))
+        for lease in self._leases.values():
+            self.interest |= lease.interest if metadata.redis.events or feeds else lease.interest & TRACKS
+        if self._front_end is not None:
+            self._front_end.set_announcing(bool(self.interest))
+        self._node.storage.on_merged = self.on_late_copy if self.interest & TRACKS else None
+        publishes = feeds or not {"x", "h"}.isdisjoint(self.settings.events)
+        self.expiries.switch(bool(self.interest & TRACKS or (self.interest and publishes)))
+
+    # --- Listening ---
+
+    def listen(self, interest: int, reply: Callable[[], None]) -> None:
+        if interest & ~self._confirmed:
+            self.renew(reply)
+        else:
+            reply()
+
+    def renew(self, reply: Callable[[], None] = lambda: None) -> None:
+        """Renew this node's leases, if it has clients that listen."""
+        interest = 0 if self._front_end is None or self._view.metadata.level < LEVEL else self._front_end.interest()
+        self._confirmed &= interest
+        if not interest:
+            self._answered = set()
+            reply()
+            return
+        own = self._ports.number
+        self._compare(own, self._lease(own, interest))
+        others = list(filter(self._peers.usable, self._view.other_numbers))
+
+        def done(answers: Answers) -> None:
+            writers = self._answered.union(others, *[answer.usable for answer in answers.values()])
+            self._answered = set(answers)
+            if writers - self._answered - {own}:
+                self._lose()
+            self._confirmed = interest & self._leases[own].interest if own in self._leases else 0
+            reply()
+
+        ask(self._peers, others, partial(Listen, interest=interest), _ANSWER_MS, done)
+
+    def _on_listen_reply(self, member: int, message: ListenReply, age_ms: float) -> None:
+        self._compare(member, message.sequence)
+        self._peers.dispatch.on_reply(member, message, age_ms)
+
+    def _compare(self, member: int, sequence: int) -> None:
+        if self._sequences.get(member) != sequence:
+            self._sequences[member] = sequence
+            self._lose()
+
+    def _on_changed(self, member: int, message: KeysChanged, age_ms: float) -> None:
+        self._sequences[member] = self._sequences.get(member, 0) + 1
+        if self._front_end is not None:
+            self._front_end.on_changes(message.changes)
+
+    def _lose(self) -> None:
+        if self._front_end is not None:
+            self._front_end.on_lost()
+
+    # --- Questions between front ends ---
+
+    def ask(self, question: list[bytes], reply: Callable[[list[bytes] | Failure], None], member: int = 0) -> None:
+        asked = [one for one in self._view.other_numbers if member in (0, one)]
+
+        def done(answers: Answers) -> None:
+            if missing := [one for one in asked if one not in answers and (member or self._peers.usable(one))]:
+                reply(self._peers.failure("unavailable", "a node did not report on its clients; try again", missing))
+            else:
+                reply([word for _, answer in sorted(answers.items()) for word in answer.words])
+
+        ask(self._peers, filter(self._peers.usable, asked), partial(FrontEndAsk, words=question), _ANSWER_MS, done)
+
+    async def _answer(self, question: FrontEndAsk) -> FrontEndReply:
+        return FrontEndReply(question.id, [] if self._front_end is None else self._front_end.answer(question.words))

@@ -1,9 +1,0 @@
-"""Estimates how soon reads see writes, from measured latencies (Bailis et al., VLDB 2012).
-
-Read `trials` first, which simulates writes and reads. `one_way_latencies` measures their inputs, `figures` turns the
-results into a document, and `service` answers requests.
-
-Invariant: nothing is computed until an operator asks.
-
-Pure modules: `figures`, `one_way_latencies`, `trials`.
-"""

@@ -1,0 +1,342 @@
+"""Does one member's part of a *conversion*: a change of a bucket's `conflicts` (`values.conversion_rules`).
+
+A *walk* sends the member's hints and records of the bucket to all their replicas, and *settles* each record: rewrites
+it so that every mode reads the same value. If all replicas already hold the same settled record, only its digest is
+sent. Each step is repeated until it succeeds or the conversion ends. A restart begins the walk again.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Coroutine, Iterator
+from functools import partial, reduce
+from itertools import chain
+from typing import Any, Final
+
+import msgspec
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import ALL_BUCKETS, bucket_prefixes, is_storage_key
+from quorate.base.limits import (
+    BYTES_PER_MS_MIN,
+    REQUEST_TIMEOUT_MAX_MS,
+    SCAN_RECORDS_PER_OPERATION,
+)
+from quorate.dynamo.gossip.gossip import RingRank
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.net.messages import Status
+from quorate.net.waits import Wait, admission, pause, run, together
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
+from quorate.replica.pages.store import PageStore
+from quorate.replica.retries.deduplication import attempts_in_doubt
+from quorate.replica.streamer import Chunk, Copy, Pace, Range, RangeStreamer, range_of
+from quorate.replica.tombstones.messages import HoldsReply
+from quorate.values.collections.puts import without_older
+from quorate.values.conversion_rules import (
+    revived_members_before,
+    revives_elements,
+    settled,
+    without_revived_elements,
+)
+from quorate.values.intent_types import Pending
+from quorate.values.pages.layout import may_be_paged, roots_of
+from quorate.values.pages.selections import LongSelection
+from quorate.values.registers.registers import pending_in
+
+log = logging.getLogger(__name__)
+
+RETRY_MS: Final = 100.0
+DISK_RETRY_MS: Final = 5_000.0
+TIMEOUT_MS: Final = 2_000
+COPIES_IN_FLIGHT_MAX: Final = 32
+
+
+class _PlanEnded(Exception):
+    """Ends a walk, because its conversion is over or the node has stopped."""
+
+
+class Conversion(Component):
+    def __init__(self, node: NodeContext, plan_bootstrap: PlanBootstrap) -> None:
+        super().__init__(node)
+        self._streamer = RangeStreamer(node.parts)
+        self._plan_bootstrap = plan_bootstrap
+        self._rank: RingRank | None = None
+        """Identifies the running conversion by the ring that began it. A walk stops when this value changes."""
+        self.finish_transactions: Callable[[bytes, Pending], Coroutine[Any, Any, bool]]
+        """Finishes the open transactions on a key. The node sets this to `Recovery.finish`."""
+
+    def on_ring(self) -> None:
+        """Call this with each new ring. It begins a walk if the ring has a conversion that this node has not yet worked
+        on."""
+        bucket, transition = self._view.converting, self._view.ring.transition
+        if bucket is None or transition is None:
+            self._rank = None
+            return
+        rank = (self._rings.chain.confirmed.forced, transition.began)
+        if rank not in (self._rank, self._plan_bootstrap.bootstrapped):
+            self._rank = rank
+            run(self._walk(bucket, rank))
+
+    def stop(self) -> None:
+        """End the walk, because the store is about to be closed."""
+        self._rank = None
+
+    async def _walk(self, bucket: bytes, rank: RingRank) -> None:
+        try:
+            await self._wait_to_continue(rank, 0)
+            while not await self._spread_store(bucket, rank):
+                await self._wait_to_continue(rank, DISK_RETRY_MS)
+        except _PlanEnded:
+            return
+        self._plan_bootstrap.on_converted(rank)
+
+    async def _spread_store(self, bucket: bytes, rank: RingRank) -> bool:
+        """Send all hints and records of the bucket to their replicas. False if the disk fails. Raises `_PlanEnded`."""
+
+        async def pace(chunk: Chunk) -> None:
+            await admission(self._ports, self._load.background, chunk.count // SCAN_RECORDS_PER_OPERATION)
+            await self._wait_to_continue(rank, 0)
+
+        while not await self._storage.tails.applied(bucket if bucket != DEFAULTS else ALL_BUCKETS):
+            await self._wait_to_continue(rank, RETRY_MS)
+        try:
+            await self._spread_hints(rank, pace)
+            async for chunk in self._streamer.records(self._ranges(bucket), pace):
+                await self._spread_all(await self._unsettled(self._to_convert(chunk), rank), rank)
+        except StorageError as error:
+            log.error("the change of conflicts waits, because this node cannot read its records: %s", error)
+            return False
+        return True
+
+    async def _wait_to_continue(self, rank: RingRank, delay_ms: float) -> None:
+        """Wait at least `delay_ms`, and until this node may send its copies. Raises `_PlanEnded`."""
+        await pause(self._ports, delay_ms)
+        while self._rank == rank and (
+            self._read_only_mode.reason or self._bootstrap.held_back or not self._view.serves
+        ):
+            await pause(self._ports, RETRY_MS)
+        if self._rank != rank:
+            raise _PlanEnded
+
+    def _is_converted(self, key: bytes) -> bool:
+        view = self._view
+        return is_storage_key(key, view.ring.partitions) and view.bucket_of(key).converting and not view.discards(key)
+
+    async def _spread_hints(self, rank: RingRank, pace: Pace) -> None:
+        """Send the bucket's hints to all replicas of their keys. Hinted handoff could deliver a hint after the replica
+        has converted that key, which would leave the hint's write unconverted."""
+        hints = self._storage.hints
+        while any(map(self._is_converted, hints.in_memory)):
+            await self._wait_to_continue(rank, RETRY_MS)
+        for member in list(hints.by_replica):
+            async for chunk in self._streamer.hints(member, pace=pace):
+                copies = self._to_convert(chunk)
+                await self._spread_all(copies, rank)
+                await self._wait_to_continue(rank, 0)
+                for copy in copies:
+                    self._streamer.remove(copy)
+
+    def _ranges(self, bucket: bytes) -> Iterator[Range]:
+        for partition in range(self._view.ring.partitions):
+            prefixes = [partition.to_bytes(2, "big")] if bucket == DEFAULTS else bucket_prefixes(partition, bucket)
+            yield from map(range_of, prefixes)
+
+    def _to_convert(self, chunk: Chunk) -> list[Copy]:
+        return [copy for copy in chunk.copies if self._is_converted(copy.key) and _is_record(copy.body)]
+
+    async def _unsettled(self, copies: list[Copy], rank: RingRank) -> list[Copy]:
+        """The `copies` that still need work: some replica lacks that exact record, or the record must be rewritten."""
+        found = {copy.key: copy for copy in copies if self._must_change(copy)}
+        shared: dict[int, list[Copy]] = {}
+        for copy in copies:
+            for member in self._view.placement_of(copy.key).all_replicas:
+                if member != self._ports.number:
+                    shared.setdefault(member, []).append(copy)
+        while shared:
+            replies = await together(self._held_by(member, asked) for member, asked in shared.items())
+            for member, reply in chain.from_iterable(one.items() for one in replies):
+                if reply.status == Status.OK:
+                    held = frozenset(reply.places)
+                    found.update({copy.key: copy for at, copy in enumerate(shared.pop(member)) if at not in held})
+            await self._wait_to_continue(rank, RETRY_MS if shared else 0)
+        return list(found.values())
+
+    def _must_change(self, copy: Copy) -> bool:
+        return pending_in(copy.body) is not None or not self._is_settled(copy.key, copy.body)
+
+    def _held_by(self, member: int, copies: list[Copy]) -> Wait[dict[int, HoldsReply]]:
+        entries = [(copy.key, copy.digest) for copy in copies]
+        return self._streamer.ask_holders([member], entries, self._view.version, TIMEOUT_MS)
+
+    def _settled(self, key: bytes, body: bytes, now_ms: int) -> Record | None:
+        """Rewrite `body` so that every mode of `conflicts` reads the same value. Returns None for a `conflicts=none`
+        record without concurrent versions, because a rewrite would drop its Paxos ballot."""
+        bucket, record = self._view.bucket_of(key), decode_record(body)
+        if bucket.serialised and len(record.siblings) < 2:
+            return None
+        return settled(record, bucket.properties.conflicts, now_ms)
+
+    def _is_settled(self, key: bytes, body: bytes) -> bool:
+        now_ms = self._ports.clock.wall_ms()
+        record = self._settled(key, body, now_ms)
+        if record is None:
+            return True
+        return encode_record(record) == body and not revives_elements(record, now_ms) and not attempts_in_doubt(record)
+
+    async def _write_settled(self, key: bytes, body: bytes, version: int, rank: RingRank) -> bool:
+        """Rewrite `body` with `_settled`, and send the result to all replicas. True if all have merged it."""
+        now_ms, pages = self._ports.clock.wall_ms(), self._storage.pages
+        record = self._settled(key, body, now_ms)
+        if record is None:
+            return await self._write(key, body, version)
+        trimmed = await without_revived(pages, key, record, now_ms)
+        if trimmed is None or self._rank != rank:
+            return False
+        body = encode_record(trimmed)
+        # `fetched` prepares the merge of a large collection in short steps, so the write below does not block the node.
+        if trimmed is not record and not await pages.fetched(0, key, body):
+            return False
+        return self._rank == rank and await self._write(key, body, version)
+
+    async def _spread_all(self, copies: list[Copy], rank: RingRank) -> None:
+        while copies:
+            batch, copies = copies[:COPIES_IN_FLIGHT_MAX], copies[COPIES_IN_FLIGHT_MAX:]
+            await admission(self._ports, self._load.background, len(batch))
+            await self._wait_to_continue(rank, 0)
+            done: list[bool] = await together(Wait(partial(run, self._spread(copy, rank))) for copy in batch)
+            if not all(done):
+                copies += [copy for copy, spread in zip(batch, done, strict=True) if not spread]
+                await self._wait_to_continue(rank, RETRY_MS)
+
+    async def _spread(self, copy: Copy, rank: RingRank) -> bool:
+        """Merge `copy` into all replicas, then convert the result (`_write_settled`). False if the caller must try
+        again.
+
+        The record is read back after the merge. So if two members send different copies of one key concurrently, at
+        least one of them converts a record that includes both.
+        """
+        key, version, copy = copy.key, self._view.version, self._refreshed(copy)
+        if self._view.bucket_of(key).serialised:
+            finished = await self._without_transactions(copy, version)
+            return finished is not None and await self._write_settled(key, finished, version, rank)
+        if not await self._write(key, encode_record(decode_record(copy.body)), version) or self._rank != rank:
+            return False
+        merged = await self._read(key, version)
+        if merged is None or self._rank != rank:
+            return False
+        if self._is_settled(key, merged):
+            return True
+        # Merge all replicas' copies before rewriting: a sibling that looks expired here may have a longer TTL
+        # elsewhere.
+        whole = await self._with_other_copies(key, merged, version)
+        if whole is None or self._rank != rank:
+            return False
+        try:
+            record, is_certain = await self._node.late_attempts.settled(key, decode_record(whole))
+        except StorageError:
+            return False
+        may_write = is_certain and self._rank == rank
+        return may_write and await self._write_settled(key, encode_record(record), version, rank)
+
+    def _refreshed(self, copy: Copy) -> Copy:
+        """Reread `copy` if it is a large collection: its contents are stored in separate pages, which may have been
+        freed since the scan. A hint's pages are not freed, so a hint is returned unchanged."""
+        if copy.hint is not None or not may_be_paged(copy.body):
+            return copy
+        try:
+            stored = self._storage.records.read(copy.key, remember=False)
+        except StorageError:
+            return copy
+        return copy if stored is None else Copy(copy.key, stored[0], stored[2])
+
+    async def _with_other_copies(self, key: bytes, body: bytes, version: int) -> bytes | None:
+        """`body` merged with the records of all other replicas; None if one cannot be read now."""
+        others = [member for member in self._view.placement_of(key).all_replicas if member != self._ports.number]
+        found = await self._streamer.fetch(others, key, version, TIMEOUT_MS)
+        bodies = [reply.body for reply in found.values() if reply.body]
+        if len(bodies) < len(others):
+            return None
+        pages = self._storage.pages
+        if not all(await together(pages.fetched(member, key, reply.body) for member, reply in found.items())):
+            return None
+        try:
+            return encode_record(reduce(partial(pages.synced, key), map(decode_record, [body, *bodies])))
+        except StorageError:
+            return None
+
+    async def _without_transactions(self, copy: Copy, version: int) -> bytes | None:
+        """Finish the open transactions on a record, and return the resulting record. None means that the caller must
+        try again. No new transaction can start during a conversion."""
+        body: bytes | None = copy.body
+        if pending_in(copy.body) is not None:
+            body = await self._read(copy.key, version)
+        if body is not None and (pending := pending_in(body)) is not None:
+            await self.finish_transactions(copy.key, pending)
+            body = await self._read(copy.key, version)
+        return None if body is None or pending_in(body) is not None else body
+
+    async def _write(self, key: bytes, body: bytes, version: int) -> bool:
+        """Merge `body` into every replica of `key`. True if all have stored it."""
+        bucket = self._view.bucket_of(key)
+        all_replicas = bucket.placement_of(key).all_replicas
+        others = [member for member in all_replicas if member != self._ports.number]
+        timeout_ms = min(TIMEOUT_MS + len(body) // BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS)
+        if len(others) < len(all_replicas) and not await self._streamer.store_here(key, body, bucket):
+            return False
+        return len(await self._streamer.send(others, key, body, bucket, version, timeout_ms)) == len(others)
+
+    async def _read(self, key: bytes, version: int) -> bytes | None:
+        """Read the key's record from one replica, locally if possible. None if it cannot be read now."""
+        all_replicas = self._view.placement_of(key).all_replicas
+        if self._ports.number in all_replicas:
+            try:
+                stored = self._storage.records.read(key, remember=False)
+            except StorageError:
+                return None
+            return None if stored is None else stored[2]
+        replies = await self._streamer.fetch(all_replicas[:1], key, version, TIMEOUT_MS)
+        return next((reply.body for reply in replies.values() if reply.body), None)
+
+
+async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: int) -> Record | None:
+    """Return `record` without the expired elements that would reappear (`values.conversion_rules`). None means: try
+    again.
+
+    A large collection gets a new tree of pages. A mark on the old one would not do: a merge could undo it.
+    """
+    since = revived_members_before(record, now_ms)
+    record = without_revived_elements(record, now_ms)
+    if not since:
+        return record
+    pages = store.of(key)
+    pages.selections = {}
+    # `LongSelection` means that a large collection must first be filtered in the background. Do that, and try again.
+    while True:
+        try:
+            trimmed = without_older(pages, record, since)
+            store.commit(pages, trimmed)
+        except LongSelection as wanted:
+            if await Wait[Failure | None](partial(store.select, wanted)) is not None:
+                return None
+        except StorageError as error:
+            store.restore(error)
+            return None
+        else:
+            # Protect the new pages from garbage collection, even if this node is not a replica and stores no record of
+            # the key.
+            store.stage(key, roots_of(trimmed.elements), ())
+            return trimmed
+
+
+def _is_record(body: bytes) -> bool:
+    """True if `body` can be decoded. Undecodable records are skipped here; `node.upkeep.tombstones.sweep` and hinted
+    handoff log them."""
+    try:
+        decode_record(body)
+    except msgspec.DecodeError:
+        return False
+    return True

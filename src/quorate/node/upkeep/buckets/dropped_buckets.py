@@ -1,0 +1,148 @@
+"""Removes the records of deleted or replaced buckets in the background.
+
+An *epoch* is one generation of a bucket's contents (`metadata.bucket_epochs`). Clients use the *live* epoch. These
+records belong to *dropped* ones.
+
+They need no tombstones, because no request reaches them again. They are removed one by one, which keeps the hash trees
+exact. A pass runs after each deletion or replacement, and periodically for records that arrived late. If this node was
+cut off, it may have acknowledged writes after a deletion. Those are first copied to the live epoch (`late_writes`).
+
+A dropped `conflicts=none` record may be the only evidence that a transaction has committed, while its provisional
+writes (*intents*) still wait in other buckets. So each node first finishes those transactions, and such records are
+removed when every member has done so.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.keyspace import ALL_BUCKETS
+from quorate.dynamo.gossip.answers import answers, serve
+from quorate.net.waits import pause, run, survive
+from quorate.node.common.buckets.lone_writes import LoneWrites
+from quorate.node.common.buckets.messages import DroppedAsk, DroppedReply
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.consistent.transactions.recovery import Recovery
+from quorate.node.upkeep.buckets.late_writes import LateWrites
+from quorate.replica.streamer import Copy, RangeStreamer, range_of
+from quorate.storage.commit_queue import no_waiter
+from quorate.values.registers.registers import pending_in
+
+log = logging.getLogger(__name__)
+
+RETRY_MS: Final = 1_000
+PASS_INTERVAL_MS: Final = 600_000
+LATE_RECORDS_MS: Final = 15_000
+"""The delay before a second pass after a bucket's deletion. That pass removes records that were still in flight."""
+
+
+class DroppedBuckets(Component):
+    """Removes the records of deleted or replaced buckets. Also answers `DroppedAsk`, by which members learn that all of
+    them have finished the transactions in those buckets."""
+
+    def __init__(self, node: NodeContext, recovery: Recovery, lone_writes: LoneWrites) -> None:
+        super().__init__(node)
+        self._streamer = RangeStreamer(node.parts)
+        self._recovery = recovery
+        self._late_writes = LateWrites(node, lone_writes)
+        self._finished = 0
+        """A ring version. This node has finished the transactions in all buckets that were deleted or replaced up to
+        that version."""
+        self._passed = (0, 0)
+        """The ring versions that the last complete pass saw: of the latest bucket deletion, and up to which all members
+        had finished transactions. A new pass begins when either changes."""
+        self._due_ms = 0.0
+        self._running = False
+        serve(self._peers, DroppedAsk, self._answer)
+
+    def on_ring(self) -> None:
+        """Call this at startup and with each new ring. Passes begin once any bucket has been deleted or replaced."""
+        self._late_writes.on_ring()
+        if self._view.has_bucket_epochs and not self._running:
+            self._running = True
+            run(self._for_ever())
+
+    def stop(self) -> None:
+        self._streamer.stop()
+        self._late_writes.stop()
+
+    async def _answer(self, question: DroppedAsk) -> DroppedReply:
+        return DroppedReply(question.id, self._finished)
+
+    async def _for_ever(self) -> None:
+        await pause(self._ports, 0)
+        while not self._streamer.stopped:
+            if self._view.serves and not self._read_only_mode.broken:
+                await survive(self._ports, self._look())
+            await pause(self._ports, RETRY_MS)
+
+    async def _look(self) -> None:
+        view, now_ms = self._view, self._ports.clock.monotonic_ms()
+        if view.has_registers and view.drained_version < self._finished:
+            await self._ask_members()
+        state = (view.bucket_epochs.changed, view.drained_version)
+        if state == self._passed and now_ms < self._due_ms:
+            return
+        try:
+            if await self._pass():
+                interval_ms = PASS_INTERVAL_MS if state == self._passed else LATE_RECORDS_MS
+                self._due_ms = self._ports.clock.monotonic_ms() + interval_ms
+                self._passed, self._finished = state, state[0]
+        except StorageError as error:
+            log.error("cannot remove the records of a deleted bucket: %s", error)
+
+    async def _ask_members(self) -> None:
+        members = self._view.other_numbers
+        if all(map(self._peers.usable, members)):
+            found = await answers(self._peers, members, DroppedAsk, RETRY_MS)
+            if len(found) == len(members):
+                finished = min([self._finished, *(reply.finished for reply in found.values())])
+                self._view.drained_version = max(self._view.drained_version, finished)
+
+    async def _pass(self) -> bool:
+        """Remove the records of all deleted or replaced buckets. False if the pass must be repeated."""
+        complete = await self._storage.tails.applied(ALL_BUCKETS)
+        async for prefix in self._streamer.buckets():
+            if self._view.bucket_epochs.is_dropped(prefix[3:]):
+                complete &= await self._clear(prefix)
+        return complete
+
+    async def _clear(self, prefix: bytes) -> bool:
+        """Remove the records under `prefix`. If transactions may still need them, finish those transactions instead,
+        and leave the records for a later pass. False if the caller must try again."""
+        complete = True
+        async for chunk in self._streamer.records([range_of(prefix)]):
+            if chunk.count and self._storage.lone_spans.holds(prefix):
+                return False
+            if self._view.discards(prefix):
+                for key in [*(copy.key for copy in chunk.copies), *chunk.damaged]:
+                    self._remove(key)
+            else:
+                for copy in chunk.copies:
+                    complete &= await self._finish_transactions(copy)
+        return complete
+
+    def _remove(self, key: bytes) -> None:
+        storage = self._storage
+        storage.registers.open.pop(key, None)
+        try:
+            stored = storage.records.read(key)
+        except DamagedRecord:
+            storage.records.remove_damaged(key)
+            return
+        if stored is not None and storage.records.remove(key, stored[0], no_waiter, None):
+            self._ports.count("dropped_records_removed")
+
+    async def _finish_transactions(self, copy: Copy) -> bool:
+        try:
+            pending = pending_in(copy.body)
+        except msgspec.DecodeError:
+            # Skip the undecodable record. If it decides a transaction, another replica has a copy and finishes that
+            # transaction.
+            return True
+        return pending is None or await self._recovery.resolve_intents_of(copy.key, pending.commit_records)

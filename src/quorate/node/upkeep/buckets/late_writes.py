@@ -1,0 +1,225 @@
+"""Rescues *late writes*: writes that this node accepted while cut off, unaware that their bucket had been deleted.
+
+They are copied into the bucket's current *epoch*, or generation of contents (`replica.late_write_rules` has the rules).
+This node's hints usually hold all late writes. Its records are read too, in case it crashed before it stored a hint.
+Neither is removed until the copying ends (`LoneSpans.holds`). Copying a write twice changes nothing.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, Overloaded, StorageError
+from quorate.base.keyspace import (
+    ALL_BUCKETS,
+    bucket_epoch_of,
+    bucket_name,
+    bucket_of_storage_key,
+    is_storage_key,
+    split_storage_key,
+    storage_key,
+)
+from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.versions.record import decode_record, encode_record
+from quorate.metadata.bucket_epochs import ENTRIES_MAX, BucketEpochs
+from quorate.net.waits import pause, run, survive
+from quorate.node.common.buckets.lone_writes import LoneWrites
+from quorate.node.common.buckets.messages import ContactAsk, ContactReply
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.replica.late_write_rules import LoneSpan, joined, written_in
+from quorate.replica.streamer import Copy, RangeStreamer, range_of
+from quorate.storage.commit_queue import no_waiter
+from quorate.values.collections.partial_records import paged_if_large
+from quorate.values.pages.missing import PagesMissing
+
+log = logging.getLogger(__name__)
+
+LOOK_INTERVAL_MS: Final = 100
+ASK_TIMEOUT_MS: Final = 1_000
+BUCKETS_REMEMBERED_MAX: Final = 4_096
+
+
+class LateWrites(Component):
+    """Copies late writes when this node reconnects, and reports to peers how long ago a bucket was replaced."""
+
+    def __init__(self, node: NodeContext, lone_writes: LoneWrites) -> None:
+        super().__init__(node)
+        self._lone_writes = lone_writes
+        self._streamer = RangeStreamer(node.parts)
+        self._spans = node.storage.lone_spans
+        self._table: BucketEpochs | None = None
+        """The bucket epochs of the previous ring, kept to detect which buckets a new ring replaces. None until the node
+        serves, because a node that is catching up sees changes long after they happened."""
+        self._live_since_ms: dict[bytes, float | None] = {}
+        """Maps a bucket to the monotonic time at which this process saw it deleted or replaced, or to None if that time
+        is unknown. The entry `ALL_BUCKETS` applies to buckets that are not listed."""
+        self._started = False
+        self._running = False
+        lone_writes.on_lone_write = self._wake
+        node.peers.dispatch.register({ContactAsk: self._on_ask, ContactReply: node.peers.dispatch.on_reply})
+
+    def _start(self) -> None:
+        if self._view.serves:
+            self._table = self._view.bucket_epochs
+            self._wake()
+        elif not self._streamer.stopped:
+            self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._start)
+
+    def _wake(self) -> None:
+        if self._spans.exist and not self._running:
+            self._running = True
+            run(self._while_needed())
+
+    def stop(self) -> None:
+        self._streamer.stop()
+
+    def on_ring(self) -> None:
+        if not self._started:
+            self._started = True
+            self._start()
+        self._spans.end_span()
+        before, table = self._table, self._view.bucket_epochs
+        self._table = table if self._view.serves else None
+        if before is None or before.changed == table.changed:
+            return
+        now_ms = self._ports.clock.monotonic_ms()
+        found = {
+            name: self._since_ms(name) if before.entry(name).live == table.entry(name).live else now_ms
+            for name in (ALL_BUCKETS, *before.buckets, *table.buckets, *self._live_since_ms)
+        }
+        own = {name: since_ms for name, since_ms in found.items() if since_ms != found[ALL_BUCKETS]}
+        self._live_since_ms = {ALL_BUCKETS: found[ALL_BUCKETS], **own} if len(own) <= 2 * ENTRIES_MAX else {}
+
+    def _since_ms(self, name: bytes) -> float | None:
+        return self._live_since_ms.get(name, self._live_since_ms.get(ALL_BUCKETS))
+
+    def _on_ask(self, member: int, message: ContactAsk, age_ms: float) -> None:
+        if self._view.serves:
+            since_ms = self._since_ms(message.bucket)
+            live_ms = None if since_ms is None else 1 + int(self._ports.clock.monotonic_ms() - since_ms)
+            self._node.peers.send(member, ContactReply(message.id, self._view.bucket_epochs.changed, live_ms))
+
+    async def _while_needed(self) -> None:
+        node = self._node
+        while self._spans.exist and not self._streamer.stopped:
+            await pause(self._ports, LOOK_INTERVAL_MS)
+            if self._streamer.stopped or node.read_only_mode.broken or not self._view.serves:
+                continue
+            if not self._lone_writes.has_contact():
+                self._lone_writes.renew()
+            elif not node.bootstrap.held_back:
+                await survive(self._ports, self._settle())
+        self._running = False
+
+    async def _settle(self) -> None:
+        try:
+            await _Rescue(self._node, self._lone_writes, self._streamer, self._spans.take()).run()
+        except (StorageError, Overloaded, _Interrupted) as error:
+            log.warning("the writes that this node accepted while cut off are not copied yet: %s", error)
+            await pause(self._ports, ASK_TIMEOUT_MS)
+        else:
+            self._spans.forget_taken()
+
+
+class _Interrupted(Exception):
+    pass
+
+
+class _Rescue(Component):
+    """One pass that copies late writes into the bucket epochs that were current when the pass began."""
+
+    def __init__(
+        self, node: NodeContext, lone_writes: LoneWrites, streamer: RangeStreamer, spans: list[LoneSpan]
+    ) -> None:
+        super().__init__(node)
+        self._table: BucketEpochs = node.view.bucket_epochs
+        self._spans = spans
+        self._lone_writes = lone_writes
+        self._streamer = streamer
+        self._late: dict[bytes, LoneSpan | None] = {}
+        """Caches the results of `_late_span`."""
+
+    async def run(self) -> None:
+        """Copy the late writes from all hints and records. Raises `StorageError`, `Overloaded`, `_Interrupted`."""
+        if all(span.ring_version >= self._table.changed for span in self._spans):
+            return
+        for replica in list(self._storage.hints.by_replica):
+            async for chunk in self._streamer.hints(replica):
+                for copy in chunk.copies:
+                    is_key = is_storage_key(copy.key, self._node.view.ring.partitions)
+                    if is_key and (span := await self._late_span(bucket_of_storage_key(copy.key))) is not None:
+                        self._copy(copy, span)
+        async for prefix in self._streamer.buckets():
+            if (span := await self._late_span(prefix[3:])) is not None:
+                async for chunk in self._streamer.records([range_of(prefix)]):
+                    for copy in chunk.copies:
+                        self._copy(copy, span)
+
+    async def _late_span(self, stored: bytes) -> LoneSpan | None:
+        """The period in which this node may have made late writes to `stored`, a bucket name with its epoch. None if it
+        made none."""
+        if not self._table.is_retired(stored) or self._node.view.bucket(stored).serialised:
+            return None
+        if stored not in self._late:
+            name, number = bucket_name(stored), bucket_epoch_of(stored)
+            changed = self._table.entry(name).changed
+            spans = [span for span in self._spans if span.ring_version < changed and number not in span.staged]
+            if spans and (age_ms := await self._age_of_change(name)) is not None:
+                clock = self._ports.clock
+                spans = [span for span in spans if not span.is_before(age_ms, clock.monotonic_ms(), clock.wall_ms())]
+            if len(self._late) >= BUCKETS_REMEMBERED_MAX:
+                self._late.clear()
+            self._late[stored] = joined(spans) if spans else None
+        return self._late[stored]
+
+    async def _age_of_change(self, name: bytes) -> float | None:
+        """The longest time, in milliseconds, that can have passed since the bucket was deleted or replaced. None if no
+        member that answers knows."""
+        node, clock = self._node, self._ports.clock
+        asked_ms, members = clock.monotonic_ms(), self._lone_writes.to_ask()
+        found = await answers(node.peers, members, partial(ContactAsk, bucket=name), ASK_TIMEOUT_MS)
+        if self._streamer.stopped:
+            raise _Interrupted("the node is stopping")
+        if not found and self._lone_writes.neighbours():
+            raise _Interrupted("no other member answers")
+        if any(reply.changed > self._table.changed for reply in found.values()):
+            raise _Interrupted("the buckets have changed again")
+        ages_ms: list[int] = [
+            reply.live_ms
+            for reply in found.values()
+            if reply.changed == self._table.changed and reply.live_ms is not None
+        ]
+        return max(ages_ms) + clock.monotonic_ms() - asked_ms if ages_ms else None
+
+    def _copy(self, copy: Copy, span: LoneSpan) -> None:
+        """Copy the late writes in one record to the bucket's current epoch: into the local store if this node is a
+        replica, and as hints for the other replicas."""
+        storage, (partition, stored, own_key) = self._storage, split_storage_key(copy.key)
+        try:
+            late = written_in(span, storage.pages.of(copy.key), decode_record(copy.body), bucket_epoch_of(stored))
+        except (DamagedRecord, PagesMissing, msgspec.DecodeError) as error:
+            log.error("cannot look for late writes in key %r: %s", copy.key, error)
+            return
+        if late is None:
+            return
+        live_key = storage_key(partition, self._table.live(bucket_name(stored)), own_key)
+        bucket, pages = self._node.view.bucket(stored), storage.pages.of(live_key)
+        late = paged_if_large(pages, late, self._ports.options.page_fanout)
+        storage.pages.commit(pages, late)
+        body, placement = encode_record(late), bucket.placements[partition]
+        if placement.stores:
+            storage.merge(live_key, body, bucket, no_waiter, None)
+        try:
+            for replica in placement.all_replicas:
+                if replica != self._ports.number:
+                    storage.hints.keep(replica, live_key, body, bucket.flags, 0)
+        except Overloaded:
+            # On a replica, losing the hint is harmless: the write is stored here, and anti-entropy will spread it.
+            if not placement.stores:
+                raise
+        self._ports.count("late_writes_kept")

@@ -1,0 +1,235 @@
+"""Removes the ring's entries for buckets that were deleted long ago and are still empty, so that the ring stays small.
+
+An *entry* names the bucket's current *epoch*, or generation of contents (`metadata.bucket_epochs`). Without an entry,
+the bucket returns to the default epoch, which may be the one that was deleted. So the name must be *vacant*: no member
+holds data under it, and no write is under way. One member takes these steps:
+
+1. It asks all members which of some old names are vacant.
+2. A decision *closes* those. Writes to them wait (`node.common.buckets.live_buckets`).
+3. It asks again, twice, because a hint may move from a member that has not looked yet to one that has.
+4. A decision *frees* the names that are still vacant, by removing their entries, and reopens the others.
+
+If the member fails after step 2, the member that takes over reopens all names. A store that is restored from before
+step 2 removes the old records that the other replicas lack (`node.upkeep.tombstones.missed_collections`).
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError, StorageError
+from quorate.base.keyspace import ALL_BUCKETS, bucket_name, bucket_of_storage_key, bucket_prefixes, prefix_end
+from quorate.base.ports import Space
+from quorate.dynamo.gossip.answers import answers_with_own, serve
+from quorate.dynamo.ring.buckets import BucketSettings
+from quorate.metadata.bucket_epochs import FREED_TOGETHER_MAX
+from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.table_names import BUCKET_PREFIX
+from quorate.net.waits import pause, run, survive
+from quorate.node.common.buckets.messages import VacantAsk, VacantReply
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.common.ring.confirmation import known_everywhere
+from quorate.node.common.ring.decisions import RingDecisions
+
+LOOK_INTERVAL_MS: Final = 1_000
+IDLE_INTERVAL_MS: Final = 30_000
+"""The pause after a round that removed no entry. The pause ends early if another bucket is deleted."""
+ASK_TIMEOUT_MS: Final = 20_000
+SEEKS_PER_STEP: Final = 16
+_OF_A_TABLE: Final = (BucketSettings(conflicts="none"), BucketSettings(conflicts="none", placement="together"))
+"""The settings that DynamoDB's CreateTable gives a bucket."""
+
+
+class VacantBuckets(Component):
+    """Removes the entries of vacant buckets if this node is the reachable member with the lowest number. On every node,
+    it answers `VacantAsk`."""
+
+    def __init__(self, node: NodeContext, decisions: RingDecisions, has_guests: Callable[[], bool]) -> None:
+        """`has_guests()` returns True while a node that has left the cluster may still hand over records."""
+        super().__init__(node)
+        self._decisions = decisions
+        self._has_guests = has_guests
+        self._running = False
+        self._stopped = False
+        self._answering = False
+        self._due_ms = 0.0
+        self._idle_since = 0
+        """`BucketEpochs.changed` as of the last round that removed no entry. A different value starts the next round
+        early."""
+        serve(self._peers, VacantAsk, self._answer_peer)
+
+    def stop(self) -> None:
+        self._stopped = True
+
+    def on_ring(self) -> None:
+        if not self._running and self._has_work():
+            self._running = True
+            run(self._while_needed())
+
+    def _has_work(self) -> bool:
+        table, kept = self._view.bucket_epochs, self._ports.options.bucket_entries_kept
+        return bool(table.closed) or len(table.buckets) > kept
+
+    async def _while_needed(self) -> None:
+        while self._has_work() and not self._stopped:
+            await pause(self._ports, LOOK_INTERVAL_MS)
+            if self._view.serves and self._peers.first_usable(tuple(sorted(self._view.names))) == self._ports.number:
+                await survive(self._ports, self._look())
+        self._running = False
+
+    async def _look(self) -> None:
+        view, clock = self._view, self._ports.clock
+        table = view.bucket_epochs
+        if table.closed:
+            await self._decide(lambda present: _freed(present, 0, []))
+        elif (table.changed != self._idle_since or clock.monotonic_ms() >= self._due_ms) and not await self._round():
+            self._due_ms, self._idle_since = clock.monotonic_ms() + IDLE_INTERVAL_MS, table.changed
+
+    async def _round(self) -> bool:
+        """Try to free some old entries. True if any was freed."""
+        view = self._view
+        names = await self._vacant_everywhere(self._candidates(), 0)
+        if not names or not await self._decide(lambda present: _closed(present, names)):
+            return False
+        table = view.bucket_epochs
+        version, vacant = table.closed_at or 0, list(table.closed or ())
+        await known_everywhere(self._node, version)
+        members = view.ring.members
+        vacant = await self._vacant_everywhere(await self._vacant_everywhere(vacant, version), version)
+
+        def freed(present: ClusterMetadata) -> ClusterMetadata:
+            is_steady = present.ring.members == members and present.ring.transition is None
+            return _freed(present, version, vacant if is_steady else [])
+
+        if not await self._decide(freed):
+            return False
+        count = sum(name not in view.bucket_epochs.buckets for name in vacant)
+        self._ports.count("bucket_entries_freed", count)
+        return count > 0
+
+    def _candidates(self) -> list[bytes]:
+        """Choose old entries for the next round, from a random starting point. A fixed choice could hit the same
+        non-empty buckets every time, and never remove anything."""
+        metadata = self._view.metadata
+        table = metadata.bucket_epochs
+        oldest = sorted(table.buckets, key=lambda name: table.buckets[name].changed)
+        surplus = max(0, len(oldest) - self._ports.options.bucket_entries_kept)
+        names = [name for name in oldest[:surplus] if _may_be_freed(metadata, name)]
+        first = int(self._ports.rng.random() * len(names))
+        return (names[first:] + names[:first])[:FREED_TOGETHER_MAX]
+
+    async def _decide(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> bool:
+        return await self._decisions.decided(change) is None
+
+    async def _vacant_everywhere(self, names: list[bytes], version: int) -> list[bytes]:
+        """The `names` that every member reports as vacant. Each member must have ring `version` or a later one."""
+        others = self._view.other_numbers
+        if not names or not all(map(self._peers.usable, others)):
+            return []
+        question = partial(VacantAsk, ring_version=version, buckets=names)
+        replies = await answers_with_own(self._peers, others, question, ASK_TIMEOUT_MS, self._answer)
+        if len(replies) <= len(others):
+            return []
+        return [name for name in names if all(name in reply.buckets for reply in replies.values())]
+
+    async def _answer_peer(self, question: VacantAsk) -> VacantReply:
+        if self._answering:
+            return VacantReply(question.id, [])
+        self._answering = True
+        try:
+            return await self._answer(question)
+        finally:
+            self._answering = False
+
+    async def _answer(self, question: VacantAsk) -> VacantReply:
+        return VacantReply(question.id, await self._vacant_here(question.buckets, question.ring_version))
+
+    async def _vacant_here(self, names: list[bytes], version: int) -> list[bytes]:
+        node = self._node
+        if self._view.version < version or not await node.storage.tails.applied(ALL_BUCKETS) or not self._is_settled():
+            return []
+        used = {bucket_name(bucket_of_storage_key(key)) for key in node.queues.waiting}
+        try:
+            node.storage.commits.flush()
+            used |= await self._with_records(names)
+        except StorageError:
+            return []
+        return [name for name in names if name not in used] if self._is_settled() else []
+
+    def _is_settled(self) -> bool:
+        """True if this node can tell whether a bucket is vacant: it is serving and not bootstrapping, and no hints or
+        records remain to be transferred."""
+        node, view = self._node, self._view
+        is_whole = view.serves and not node.read_only_mode.reason and not node.bootstrap.partitions
+        moves = bool(node.storage.hints.by_replica) or view.ring.transition is not None or self._has_guests()
+        return is_whole and not moves and not self._stopped
+
+    async def _with_records(self, names: Sequence[bytes]) -> set[bytes]:
+        """The buckets among `names` that have a record in this store, in any epoch. Raises `StorageError`.
+
+        A seek rules out every name that sorts before the key it finds, so a store with few buckets needs few seeks.
+        """
+        ranges = sorted((prefix[2:], name) for name in names for prefix in bucket_prefixes(0, name))
+        last = max([prefix_end(prefix) for prefix, _ in ranges], default=b"")
+        found: set[bytes] = set()
+        seeks = 0
+        for number in range(self._view.ring.partitions):
+            partition, at = number.to_bytes(2, "big"), 0
+            while at < len(ranges) and not self._stopped:
+                start, end = partition + ranges[at][0], partition + last
+                key = next(self._ports.engine.scan(Space.DATA, start, end), (end,))[0]
+                if key.startswith(start):
+                    found.add(ranges[at][1])
+                    at += 1
+                else:
+                    at = _first_that_reaches(key[2:], ranges, at + 1)
+                seeks += 1
+                if seeks % SEEKS_PER_STEP == 0:
+                    await pause(self._ports, 0)
+        return found
+
+
+def _first_that_reaches(key: bytes, ranges: list[tuple[bytes, bytes]], at: int) -> int:
+    """The index of the first of `ranges`, from index `at` on, that contains `key` or sorts after it."""
+    after = bisect_left(ranges, (key,), at)
+    return after - 1 if after > at and key.startswith(ranges[after - 1][0]) else after
+
+
+def _may_be_freed(metadata: ClusterMetadata, name: bytes) -> bool:
+    """True if the bucket's entry may be removed. It must stay while the bucket has a load in progress or contents kept
+    for a rollback. It must also stay for an index or change feed, whose cursors refer to the epoch's id."""
+    table = metadata.bucket_epochs
+    entry = table.buckets.get(name)
+    is_single = entry is not None and entry.previous is None and entry.staged is None
+    return is_single and table.shared.staged is None and name not in metadata.indexes
+
+
+def _closed(present: ClusterMetadata, names: list[bytes]) -> ClusterMetadata:
+    closed = [name for name in names if _may_be_freed(present, name)]
+    if not closed or present.bucket_epochs.closed:
+        raise CallerError("the buckets have changed")
+    table = present.bucket_epochs.with_closed(closed, present.ring.version + 1)
+    return replace(present.next_version(), used_bucket_epochs=table)
+
+
+def _freed(present: ClusterMetadata, closed_at: int, vacant: list[bytes]) -> ClusterMetadata:
+    """The metadata with all closed buckets reopened. Those in `vacant` lose their entry, and a deleted DynamoDB table
+    also loses its bucket properties."""
+    table = present.bucket_epochs
+    if not table.closed:
+        raise CallerError("the buckets are open already")
+    names = [name for name in vacant if table.closed_at == closed_at and name in table.closed]
+    names = [name for name in names if _may_be_freed(present, name)]
+    settings = {
+        name: found
+        for name, found in present.buckets.buckets.items()
+        if not (found in _OF_A_TABLE and name.startswith(BUCKET_PREFIX) and name in names)
+    }
+    buckets = replace(present.buckets, buckets=settings)
+    return replace(present.next_version(), used_bucket_epochs=table.without(names), buckets=buckets)

@@ -1,0 +1,298 @@
+"""A mark-and-sweep garbage collector for pages. It removes those that no record or hint needs, and verifies the rest.
+
+For each key, it notes the roots of the stored trees in a *guard*, and waits for `PAGES_KEPT_MS`, so that readers and
+messages with an older record can finish. Trees that are used during the wait are noted too. Then it marks these trees,
+and removes all other pages, parents first. No other node is involved.
+
+A key is collected once the bytes written to it reach half its size, so the cost per write does not grow with the
+collection. A busy key with many small members waits longer. A slow scan of all keys with pages finds those that were
+deleted or have moved, and verifies each key once per `sweep_interval_ms`.
+
+The page logs (`replica.pages.page_logs`) are collected in *rounds*. A round *seals* the current entries of every log,
+which marks them for removal, and waits for `PAGES_KEPT_MS`. Then it stores the logged pages of all trees that were in
+use at any time during the wait, and removes the sealed entries.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import prefix_end
+from quorate.base.limits import KIB, PAGES_KEPT_MS, SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
+from quorate.base.ports import Space
+from quorate.dynamo.store.hint import hint_key, unpack_hint
+from quorate.dynamo.versions.record_types import Record
+from quorate.net.waits import Wait, admission, pause, run
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.common.pages.transfer import PageTransfer
+from quorate.replica.pages.store import Guard
+from quorate.storage.commit_queue import no_waiter
+from quorate.values.pages.layout import paged_bytes, paged_rows, roots_in
+from quorate.values.pages.page_log import LOGS
+from quorate.values.pages.page_set import ID_BYTES, LEAF, PAGES, children_in, id_of, page_key
+
+log: Final = logging.getLogger(__name__)
+
+_WRITTEN_BYTES_MIN: Final = 32 * KIB
+_BUSY_ROWS_MIN: Final = 4_096
+_BUSY_BYTES_PER_ROW: Final = 128
+"""A key that is still being written, and has over `_BUSY_ROWS_MIN` rows, may gather this much more garbage per row."""
+_KEYS_AT_ONCE_MAX: Final = 1_024
+_PAUSE_MS: Final = 1.0
+_MARKED_AT_ONCE: Final = 16
+_LOG_WAITS_MAX: Final = 100
+_LOG_WAIT_MS: Final = 250
+_LOG_WORK_MAX: Final = 32
+"""How many keys, pages or entries of the logs are handled in one iteration of the event loop."""
+
+
+class PageCollector(Component):
+    """One node's garbage collector for pages. It is idle until the node has any."""
+
+    def __init__(self, node: NodeContext, transfer: PageTransfer) -> None:
+        super().__init__(node)
+        self._store = node.storage.pages
+        self._transfer = transfer
+        self._runs = False
+        self._stopped = False
+        self._log_work = 0
+        self._store.on_written = self._begin
+
+    def start(self) -> None:
+        """Load the logs of page changes from disk, and start the collector if this node has pages. Raises
+        `StorageError`."""
+        self._store.logs.load(self._ports.engine)
+        if self._store.logs.by_key or self._owner_from(PAGES) is not None:
+            self._begin()
+
+    def stop(self) -> None:
+        self._stopped = True
+
+    def _begin(self) -> None:
+        if not self._runs:
+            self._runs = True
+            run(self._follow_writes())
+            run(self._walk())
+            run(self._empty_logs())
+
+    def _is_on(self) -> bool:
+        return not self._stopped and not self._read_only_mode.broken
+
+    async def _follow_writes(self) -> None:
+        await pause(self._ports, _PAUSE_MS)
+        written: dict[bytes, int] = {}
+        while self._is_on():
+            due, before, written = [], written, dict(self._store.written)
+            for place, (key, written_bytes) in enumerate(written.items(), 1):
+                if written_bytes >= _WRITTEN_BYTES_MIN and self._is_due(key, written_bytes, before.get(key, 0)):
+                    due.append(key)
+                if not place % SCAN_CHUNK_RECORDS:
+                    await pause(self._ports, _PAUSE_MS)
+            await self._collect(due, admitted=False)
+
+    def _is_due(self, key: bytes, written_bytes: int, before_bytes: int) -> bool:
+        """True if `key` has enough garbage to collect. `before_bytes` is `written_bytes` at the last check."""
+        record = self._record_of(key)
+        rows = paged_rows(record) if written_bytes != before_bytes else 0
+        return written_bytes >= paged_bytes(record) // 2 + (rows * _BUSY_BYTES_PER_ROW if rows > _BUSY_ROWS_MIN else 0)
+
+    async def _walk(self) -> None:
+        options, clock = self._ports.options, self._ports.clock
+        verified_ms, start = clock.monotonic_ms(), PAGES
+        verifies = self._ports.engine.report.may_have_lost_writes  # A store that was rebuilt may lack single pages.
+        await pause(self._ports, PAGES_KEPT_MS)
+        while self._is_on():
+            due: list[bytes] = []
+            for _ in range(_KEYS_AT_ONCE_MAX):
+                try:
+                    key = self._owner_from(start) if self._is_on() else None
+                except StorageError:
+                    key = None
+                if key is None:
+                    start = PAGES
+                    verifies = clock.monotonic_ms() - verified_ms >= (options.sweep_interval_ms or options.grace_ms / 8)
+                    verified_ms = clock.monotonic_ms() if verifies else verified_ms
+                    break
+                start = prefix_end(page_key(key))
+                if verifies or not paged_bytes(self._record_of(key)):
+                    due.append(key)
+                await pause(self._ports, 5 * _PAUSE_MS)
+            await self._collect(due, admitted=True)
+
+    def _owner_from(self, start: bytes) -> bytes | None:
+        """The storage key that owns the first page at or after the engine's key `start`."""
+        first = next(iter(self._ports.engine.scan(Space.DATA, start, LOGS)), None)
+        return None if first is None else first[0][len(page_key(b"")) : -ID_BYTES]
+
+    def _record_of(self, key: bytes) -> Record | None:
+        try:
+            return self._storage.records.previous(key)[0] if self._is_on() else None
+        except StorageError:
+            return None
+
+    def _held_roots(self, key: bytes) -> list[bytes]:
+        """The roots of all trees that this node needs for `key`. Raises `StorageError`, also if the record is damaged.
+        Its pages are then kept, because the repaired record will probably need them."""
+        stored = self._storage.records.read(key, remember=False)
+        roots = [] if stored is None else roots_in(stored[2])
+        for replica in list(self._storage.hints.by_replica):
+            hint = self._storage.commits.get_hint(hint_key(replica, key))
+            if hint is not None:
+                roots += roots_in(unpack_hint(hint_key(replica, key), hint).body)
+        return [
+            *roots,
+            *self._storage.tails.roots(key),
+            *self._store.staged(key),
+            *self._transfer.fetching.get(key, ()),
+        ]
+
+    async def _collect(self, keys: list[bytes], admitted: bool) -> None:
+        """Collect the garbage of `keys`. With `admitted`, obey the rate limit of background work."""
+        guards, own = self._store.guards, {}
+        for place, key in enumerate(keys, 1):
+            try:
+                if key not in guards and self._is_on():
+                    self._store.begin_guard(key, self._held_roots(key))
+                    self._store.written.pop(key, None)
+                    own[key] = self._store.logs.number
+            except StorageError as error:
+                log.debug("the pages of %r are not collected now: %s", key, error)
+            if not place % SCAN_CHUNK_RECORDS:
+                await pause(self._ports, _PAUSE_MS)
+        await pause(self._ports, PAGES_KEPT_MS)
+        waits = 0
+        for key, number in own.items():
+            # Wait for the key's older entries in the page log (`replica.pages.page_logs`) to be removed. They may be
+            # patches to pages that this collection would delete.
+            while self._store.logs.has_older(key, number) and waits < _LOG_WAITS_MAX:
+                waits += 1
+                await pause(self._ports, _LOG_WAIT_MS)
+            try:
+                if not self._store.logs.has_older(key, number):
+                    await self._collect_one(key, guards[key], admitted)
+            except (StorageError, msgspec.DecodeError) as error:
+                log.debug("the pages of %r are not collected now: %s", key, error)
+            del guards[key]
+
+    async def _collect_one(self, key: bytes, guard: Guard, admitted: bool) -> None:
+        marked: dict[bytes, bool] = {}
+        """The ids of the pages in use, and whether the sweep has found each."""
+        start: bytes | None = page_key(key)
+        while start is not None:
+            await (admission(self._ports, self._load.background, 1) if admitted else pause(self._ports, _PAUSE_MS))
+            if not await self._mark(key, guard, marked):
+                return
+            start = self._sweep(key, guard, marked, start)
+        lost = [page for page, found in marked.items() if not found and page not in guard.added]
+        if lost:
+            await self._restore(key, lost)
+
+    async def _mark(self, key: bytes, guard: Guard, marked: dict[bytes, bool]) -> bool:
+        """Mark all trees noted so far. Returns False if one cannot be read, in which case nothing may be removed."""
+        opened = 0
+        while guard.roots and self._is_on():
+            page = guard.roots.popitem()[0]
+            if page in marked:
+                continue
+            marked[page] = False
+            if page[0] == LEAF:
+                continue
+            encoded = self._store.encoded(key, page)
+            if encoded is None:
+                await self._restore(key, [page])
+                return False
+            guard.roots.update(dict.fromkeys(children_in(encoded)))
+            opened += 1
+            if not opened % _MARKED_AT_ONCE:
+                await pause(self._ports, _PAUSE_MS)
+        return self._is_on()
+
+    def _sweep(self, key: bytes, guard: Guard, marked: dict[bytes, bool], start: bytes) -> bytes | None:
+        """Remove the unmarked pages in one chunk from `start`. Returns where to continue, or None at the end."""
+        self._storage.commits.flush()
+        if guard.roots:  # The flush has run callbacks that used another tree, which must be marked first.
+            return start
+        size_bytes = 0
+        scan = self._ports.engine.scan(Space.DATA, start, prefix_end(page_key(key)))
+        for count, (stored_key, encoded) in enumerate(scan, 1):
+            page = stored_key[-ID_BYTES:]
+            if page in marked and id_of(encoded) != page:
+                self._store.discard_damaged(key, page)
+            elif page in marked:
+                marked[page] = True
+            elif page not in guard.added:
+                self._store.remove(key, page)
+            size_bytes += len(encoded)
+            if count >= 2 * SCAN_CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
+                return stored_key + b"\0"
+        return None
+
+    async def _restore(self, key: bytes, lost: list[bytes]) -> None:
+        """Fetch missing pages. If no replica has them, declare the local record damaged, so that repair replaces it."""
+        before = self._storage.records.read(key, remember=False)
+        if await Wait[bool](lambda resume: self._transfer.fetch(key, lost, 0, resume)) or not self._is_on():
+            return
+        self._ports.count("records_not_repaired")
+        log.error("pages of a stored collection are missing, and no other node has sent them (key %r)", key)
+        unchanged = before is not None and before == self._storage.records.read(key, remember=False)
+        if unchanged and self._transfer.reaches_other_replicas(key) and await self._has_holes(key):
+            self._storage.commits.put(key, b"\0", False, no_waiter, None)
+            self._storage.records.on_damaged(key)
+
+    async def _has_holes(self, key: bytes) -> bool:
+        """True if a page of this node's current record is missing, and not just a page of an older version."""
+        before = self._storage.records.read(key, remember=False)
+        waiting, count = [] if before is None else roots_in(before[2]), 0
+        while waiting and self._is_on():
+            encoded = self._store.encoded(key, waiting.pop())
+            if encoded is None:
+                return before == self._storage.records.read(key, remember=False)
+            waiting += children_in(encoded)
+            count += 1
+            if not count % SCAN_CHUNK_RECORDS:
+                await pause(self._ports, _PAUSE_MS)
+        return False
+
+    # --- The page logs ---
+
+    async def _empty_logs(self) -> None:
+        logs = self._store.logs
+        await pause(self._ports, _PAUSE_MS)
+        while self._is_on():
+            logs.begin_round()
+            keys = list(logs.by_key)
+            for key in keys:
+                try:
+                    roots = self._held_roots(key) if self._is_on() else []
+                except StorageError:
+                    roots = list(logs.by_key[key].pages)  # The record cannot be read, so keep all its pages.
+                logs.seal(key, roots)
+                await self._pace(1)
+            await pause(self._ports, PAGES_KEPT_MS)
+            for key in keys:
+                try:
+                    await self._empty_log(key)
+                except StorageError as error:
+                    log.debug("the logged pages of %r are not stored now: %s", key, error)
+
+    async def _empty_log(self, key: bytes) -> None:
+        logs = self._store.logs
+        own = logs.by_key[key]
+        while self._is_on() and logs.by_key.get(key) is own and logs.has_older(key, own.sealed):
+            if own.needed:
+                self._store.store_needed(key)
+                await self._pace(1)
+            else:
+                self._store.remove_sealed(key, _LOG_WORK_MAX)
+                await self._pace(_LOG_WORK_MAX // 2)
+
+    async def _pace(self, work: int) -> None:
+        self._log_work += work
+        if self._log_work >= _LOG_WORK_MAX:
+            self._log_work = 0
+            await pause(self._ports, _PAUSE_MS)

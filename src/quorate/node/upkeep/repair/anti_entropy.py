@@ -1,0 +1,170 @@
+"""Extends the paper's anti-entropy (`dynamo.repair`). It also copies data for staged ring changes (*plans*), and
+supports `quorate repair` and `quorate status`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from quorate.dynamo.repair.anti_entropy import TICK_MS, AntiEntropy
+from quorate.dynamo.repair.exchange import Exchange, ExchangeFigures, PartitionFigures
+from quorate.net.waits import pause
+from quorate.node.common.context import NodeContext
+from quorate.node.consistent.groups.loads import Loads
+from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
+
+
+@dataclass
+class _History:
+    """The comparisons of one partition since this node started."""
+
+    compared_ms: int = 0
+    """When the last complete comparison, with `peer`, ended, in Unix milliseconds."""
+    peer: int = 0
+    differed_ms: int = 0
+    """When a comparison last moved records; 0 if none has."""
+    received: int = 0
+    sent: int = 0
+
+
+class NodeAntiEntropy(AntiEntropy):
+    """Gives priority to the partitions that a plan is waiting for, and keeps a history for operators."""
+
+    def __init__(
+        self, node: NodeContext, plan: PlanBootstrap, loads: Loads, delivers_to: Callable[[int], bool]
+    ) -> None:
+        super().__init__(node.parts, delivers_to)
+        self._plan = plan
+        self._loads = loads
+        self._loads_epoch = -1
+        self._history: dict[int, dict[int, _History]] = {}
+        """The history of comparisons, keyed by replica placement (`dynamo.ring.schemes`) and then by partition."""
+        self._last_ended_because = ""
+
+    def on_ring(self) -> None:
+        """Call this with each new ring. It forgets peers that have left, and starts an exchange immediately if this
+        node needs data."""
+        self._last_with = {peer: last for peer, last in self._last_with.items() if peer in self._view.names}
+        if self._urgent():
+            self._last_with = {}
+            self._begin_now()
+
+    async def hold(self) -> None:
+        """Wait for the running exchange to end, and begin no periodic one until `release`."""
+        self._held = True
+        while self.exchanging:
+            await pause(self._ports, TICK_MS)
+
+    def release(self) -> None:
+        self._held = False
+
+    # --- plans ---
+
+    def _on_caught_up(self, peer: int, found: PartitionFigures) -> None:
+        super()._on_caught_up(peer, found)
+        self._plan.on_compared(peer, found.partition, found.n, found.whole)
+        if found.whole:
+            self._loads.on_compared(self._loads_epoch, peer, found.partition, found.n)
+
+    def _needs_transfer(self, n: int, partition: int) -> bool:
+        return super()._needs_transfer(n, partition) or (n, partition) in self._plan.waiting
+
+    def _is_incomplete(self, n: int, partition: int) -> bool:
+        return super()._is_incomplete(n, partition) or self._plan.is_new_in(partition, n)
+
+    def _urgent(self) -> bool:
+        return super()._urgent() or self._plan.urgent
+
+    def _next_exchange(self, peers: list[int]) -> Exchange:
+        peer, wanted = next(self._sources(peers), (peers[0], None))
+        return self.exchange(peer, self.note, wanted=wanted, periodic=True)
+
+    def _sources(self, peers: list[int]) -> Iterator[tuple[int, Collection[tuple[int, int]]]]:
+        """Yield (peer, partitions) for each of `peers` from which this node must still copy partitions for the running
+        plan."""
+        if self._plan.urgent and not self._bootstrap.partitions:
+            for peer in peers:
+                if wanted := self._plan.wanted_of(peer):
+                    yield peer, wanted
+
+    def _ended(self, figures: ExchangeFigures) -> None:
+        super()._ended(figures)
+        if any(peer not in self._last_with for peer, _ in self._sources(self._partners())):
+            self._begin_now()  # The plan needs data from a peer that has not been tried yet, so skip the usual pause.
+
+    # --- the history ---
+
+    async def exchange_with(self, exchange: Exchange) -> ExchangeFigures:
+        self._loads_epoch = self._loads.epoch
+        figures = await super().exchange_with(exchange)
+        self._last_ended_because = figures.ended_because
+        return figures
+
+    def note(self, peer: int, found: PartitionFigures) -> None:
+        now_ms = self._ports.clock.wall_ms()
+        history = self._history.setdefault(found.n, {}).setdefault(found.partition, _History())
+        history.compared_ms, history.peer = now_ms, peer
+        if found.received or found.sent:
+            history.differed_ms = now_ms
+            history.received += found.received
+            history.sent += found.sent
+        super().note(peer, found)
+
+    def report(self) -> dict[str, Any]:
+        """The part of `status` that shows how recently each partition was compared."""
+        trees, counters = self._parts.storage.trees, self._ports.counters
+        shared = [
+            (n, partition)
+            for n in trees.schemes()
+            for partition, placement in enumerate(self._view.placements_of(n))
+            if placement.stores and placement.partners
+        ]
+        times = [self._history[n][p].compared_ms for n, p in shared if p in self._history.get(n, {})]
+        oldest_s = None
+        if times and len(times) == len(shared):
+            oldest_s = round((self._ports.clock.wall_ms() - min(times)) / 1000, 1)
+        being_built = sum(not trees.ready(partition, n) for n, partition in shared)
+        return {
+            "interval_ms": self._ports.options.anti_entropy_interval_ms,
+            "running_with": None if self._exchange is None else self._peers.names([self._exchange.peer])[0],
+            "partitions": len(shared),
+            "compared": len(times),
+            "all_compared_within_s": oldest_s,
+            "trees_being_built": being_built,
+            "unready_trees": being_built,  # The first release's name for `trees_being_built`, kept for compatibility.
+            "received": counters.get("records_received_in_repair", 0),
+            "sent": counters.get("records_sent_in_repair", 0),
+            "given_up": counters.get("exchanges_given_up", 0),
+            "last_ended_because": self._last_ended_because,
+            "comparisons": {str(n): self._comparisons(n) for n in trees.schemes() if n in self._history},
+        }
+
+    def _comparisons(self, n: int) -> list[dict[str, Any]]:
+        """The history of the buckets with replica placement `n`. Partitions with equal figures share one entry."""
+        groups: dict[tuple[int, int, int, int, int], list[int]] = {}
+        for partition, one in sorted(self._history[n].items()):
+            row = (one.compared_ms // 1000, one.peer, one.received, one.sent, one.differed_ms // 1000)
+            groups.setdefault(row, []).append(partition)
+        return [
+            {
+                "partitions": ranges_text(partitions),
+                "compared_unix_s": compared_s,
+                "with": self._peers.names([peer])[0],
+                "received": received,
+                "sent": sent,
+                "differed_unix_s": differed_s or None,
+            }
+            for (compared_s, peer, received, sent, differed_s), partitions in sorted(groups.items())
+        ]
+
+
+def ranges_text(numbers: list[int]) -> str:
+    """Abbreviate ascending numbers: [1, 2, 3, 7] becomes "1-3 7"."""
+    parts: list[list[int]] = []
+    for number in numbers:
+        if parts and parts[-1][1] == number - 1:
+            parts[-1][1] = number
+        else:
+            parts.append([number, number])
+    return " ".join(str(first) if first == last else f"{first}-{last}" for first, last in parts)

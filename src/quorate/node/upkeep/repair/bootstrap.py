@@ -1,0 +1,286 @@
+"""Tracks how this node copies the partitions that it gains during a *plan*, a staged change of the ring.
+
+While reads still use the old replicas (the stage READ_OLD), this node runs anti-entropy with them, its *sources*. It
+does so for each partition that it gains, or whose n, r or w changes. A comparison counts only if both nodes used the
+plan's ring when it began (`metadata.plans.advance`, rule S). When every partition has been compared with enough
+sources, the node records that durably and reports it.
+
+Data from another region crosses the slow link only once. The first new replica in the preference list fetches it, and
+the other new replicas in that region fetch it from the first. They stop waiting if no partition arrives for
+`FIRST_AWAITED_MS`. Afterwards they are compared with the old replicas too, which finds few differences.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from quorate.base.errors import StorageError
+from quorate.base.ports import Space
+from quorate.dynamo.gossip.gossip import RingRank
+from quorate.dynamo.gossip.gossiper import NOT_BOOTSTRAPPED
+from quorate.dynamo.ring.schemes import Scheme, sources_awaited
+from quorate.dynamo.ring.transition import Stage
+from quorate.metadata.current_ring import BOOTSTRAPPED_KEY
+from quorate.metadata.placement.joint import JointPlacement
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.storage.documents import load_whole, sealed
+
+log = logging.getLogger(__name__)
+
+CHECK_INTERVAL_MS: Final = 500.0
+FIRST_AWAITED_MS: Final = 30_000.0
+"""How long to wait for data from this region's first new replica, before fetching it directly from the other region."""
+ROWS_MAX: Final = 64
+"""The most rows in a report. Each row is a group of partitions that wait for the same members."""
+
+Part = tuple[Scheme, int]
+"""A replica placement (`dynamo.ring.schemes`) and a partition number. Buckets with one placement are copied
+together."""
+
+
+class PlanBootstrap(Component):
+    """The partitions that this node must still fetch or compare for the current plan."""
+
+    def __init__(self, node: NodeContext, on_bootstrapped: Callable[[RingRank], None]) -> None:
+        """Calls `on_bootstrapped` once all data is copied and that is recorded durably. Its argument identifies the
+        ring that began the plan."""
+        super().__init__(node)
+        self._on_bootstrapped = on_bootstrapped
+        self._rank: RingRank = NOT_BOOTSTRAPPED
+        """Identifies the current plan by its first ring: (count of `quorate force` changes, ring version)."""
+        self.total = 0
+        self.waiting: dict[Part, dict[int, bool]] = {}
+        """For each unfinished partition, maps each member compared so far to whether that member's copy was
+        complete."""
+        self._compared: dict[Part, bool] = {}
+        """The partitions whose comparison has just finished, and that `_look_at_compared` has yet to check."""
+        self._concerned = False
+        """True if the current plan requires this node to copy or convert any data."""
+        self.urgent = False
+        """True if a source that this node still needs is reachable. Anti-entropy then runs without pauses."""
+        self._began_ms = 0.0
+        self._given_ms = 0.0
+        """When this node last received a complete partition."""
+        self._waits_for_first = True
+        self._converted: RingRank = NOT_BOOTSTRAPPED
+        """Identifies the last plan for which this node has converted its records to a bucket's new `conflicts` mode."""
+        self._noted = False
+        """True once this node has begun to write to disk that its bootstrap for the current plan is complete."""
+        self._began_records = self._began_bytes = 0
+        raw = load_whole(node.ports.engine, BOOTSTRAPPED_KEY)
+        self.bootstrapped: RingRank = (
+            NOT_BOOTSTRAPPED if raw is None else msgspec.msgpack.decode(raw, type=tuple[int, int])
+        )
+
+    def start(self) -> None:
+        if self.bootstrapped != NOT_BOOTSTRAPPED:
+            self._on_bootstrapped(self.bootstrapped)
+        self.on_ring()
+        self._tick()
+
+    def wanted_of(self, peer: int) -> dict[Part, bool]:
+        """Return the partitions that this node should now compare with `peer`."""
+        joint = self._view.joint
+        return {
+            (scheme, partition): True
+            for (scheme, partition), compared in self.waiting.items()
+            if not compared.get(peer) and self._is_due(peer, joint.of(partition, scheme), compared)
+        }
+
+    def _is_due(self, peer: int, placed: JointPlacement, compared: Mapping[int, bool]) -> bool:
+        """True if the partition should be compared with `peer` now.
+
+        If all old replicas are in other regions, only one new replica in this region fetches from them at first. The
+        others copy from that one.
+        """
+        before, after = placed.bootstrap
+        first = self._peers.first_usable(after)
+        nearby = any(self._view.is_near(member) for sources in (before, *placed.given_up) for member in sources)
+        if nearby or first in (0, self._ports.number) or compared.get(first) or not self._waits_for_first:
+            return any(peer in sources for sources in _sources(placed))
+        return peer == first
+
+    def is_new_in(self, partition: int, n: int) -> bool:
+        """True if this node is a new replica of the partition, and has not yet received a complete copy of it."""
+        compared = self.waiting.get((n, partition))
+        if compared is None or any(compared.values()):
+            return False
+        return self._ports.number not in self._view.joint.of(partition, n).bootstrap[0]
+
+    def on_ring(self) -> None:
+        """Start the bootstrap if the new ring begins the stage READ_OLD, and drop it if that stage is over."""
+        transition = self._view.ring.transition
+        if transition is None or transition.stage != Stage.READ_OLD:
+            self.waiting, self.total, self.urgent, self._concerned = {}, 0, False, False
+            return
+        rank = (self._rings.chain.confirmed.forced, transition.began)
+        if rank in (self._rank, self.bootstrapped):
+            return
+        self._rank, self._noted = rank, False
+        self.waiting = {part: {} for part in self._parts()}
+        self._concerned = bool(self.waiting) or self._view.converting is not None
+        for scheme, partition in list(self.waiting):
+            sources = _sources(self._view.joint.of(partition, scheme))
+            if all(member in transition.stopped for before in sources for member in before):
+                # The operator has declared all its sources lost, so there is nothing to copy.
+                del self.waiting[scheme, partition]
+        self._began_ms = self._given_ms = self._ports.clock.monotonic_ms()
+        self._waits_for_first = True
+        self._began_records = self._ports.counters.get("records_received_in_repair", 0)
+        self._began_bytes = self._ports.counters.get("exchange_bytes", 0)
+        self.urgent = self._look_at(list(self.waiting))
+        self.total = len(self.waiting)
+        if self.waiting:
+            log.info("bootstrapping or comparing %d partitions", self.total)
+
+    def _parts(self) -> Iterator[Part]:
+        """Yield the partitions that this node must bootstrap for the current plan."""
+        view, me = self._view, self._ports.number
+        changed = dict.fromkeys(quorum.scheme for quorum in view.quorums if quorum.former is not None)
+        for scheme in dict.fromkeys(quorum.scheme for quorum in view.quorums) if view.joint.moves else changed:
+            for partition in range(view.ring.partitions):
+                placed = view.joint.of(partition, scheme)
+                before, after = placed.bootstrap
+                if me in after and (scheme in changed or me not in before or placed.given_up):
+                    yield scheme, partition
+
+    def on_compared(self, peer: int, partition: int, n: int, whole: bool) -> None:
+        """Record that a comparison has finished: this node now has everything that `peer` held of the partition.
+
+        `whole` is false if the peer is itself bootstrapping, so that its copy may be incomplete.
+        """
+        compared = self.waiting.get((n, partition))
+        if compared is not None:
+            compared[peer] = whole
+            if whole:
+                self._given_ms = self._ports.clock.monotonic_ms()
+            if not self._compared:
+                self._ports.scheduler.call_soon(self._look_at_compared)
+            self._compared[n, partition] = True
+
+    def on_converted(self, rank: RingRank) -> None:
+        """Record that this node has converted its records to a bucket's new `conflicts` mode. `rank` identifies the
+        plan."""
+        self._converted = rank
+        self._finish()
+
+    def _look_at_compared(self) -> None:
+        """Check which of the partitions just compared are finished. They are batched, since thousands can end
+        together."""
+        compared, self._compared = self._compared, {}
+        self._look_at([part for part in compared if part in self.waiting])
+
+    def _tick(self) -> None:
+        self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._tick)
+        if self._ports.clock.monotonic_ms() - self._given_ms >= FIRST_AWAITED_MS:
+            self._waits_for_first = False
+        self.urgent = self._look_at(list(self.waiting))
+
+    def _awaited(self, parts: Collection[Part]) -> dict[Part, list[int]]:
+        """Return the members with which each of `parts` must still be compared. Empty once the plan is over."""
+        view, me, stopped = self._view, self._ports.number, self._view.ring.stopped
+        if view.ring.transition is None:
+            return {}
+        down = self._peers.unusable()
+        found: dict[Part, list[int]] = {}
+        known: dict[tuple[object, ...], list[int]] = {}
+        for part in parts:
+            scheme, partition = part
+            before, *given_up = _sources(view.joint.of(partition, scheme))
+            compared = self.waiting[part]
+            stays, incomplete = me in before, partition in self._bootstrap.partitions
+            alike = (scheme, before, *given_up, incomplete, *compared.items())
+            if alike not in known:
+                quorums = [found for found in view.quorums if found.scheme == scheme and (found.former or not stays)]
+                whole = [peer for peer, is_whole in compared.items() if is_whole]
+                lost = [*stopped, *(peer for peer, is_whole in compared.items() if not is_whole)]
+                if stays or any(me in replicas for replicas in given_up):
+                    (lost if incomplete else whole).append(me)
+                awaited = sources_awaited(before, whole, lost, down, quorums, stays)
+                for replicas in given_up:
+                    every = [found for found in view.quorums if found.scheme == scheme]
+                    awaited += sources_awaited(replicas, whole, lost, down, every, stays=True)
+                known[alike] = sorted(awaited, key=lambda member: member in down)
+            found[part] = known[alike]
+        return found
+
+    def _look_at(self, parts: Collection[Part]) -> bool:
+        """Mark as finished those `parts` that need no more comparisons. True if one of the others has a reachable
+        source."""
+        in_reach = False
+        for part, awaited in self._awaited(parts).items():
+            if awaited:
+                in_reach = in_reach or self._peers.usable(awaited[0])
+            else:
+                del self.waiting[part]
+        self._finish()
+        return in_reach
+
+    def _finish(self) -> None:
+        """If all partitions are finished, record that durably, and then report it."""
+        if self.waiting or not self._concerned or self._noted or self._read_only_mode.reason:
+            return
+        if self._view.converting is not None and self._converted != self._rank:
+            return
+        rank, self._noted = self._rank, True
+        seconds = (self._ports.clock.monotonic_ms() - self._began_ms) / 1000
+        log.info("finished the bootstrap for the plan of ring version %d in %.1f s", rank[1], seconds)
+
+        def synced(error: StorageError | None) -> None:
+            if error is None:
+                self.bootstrapped = rank
+                self._on_bootstrapped(rank)
+
+        try:
+            self._storage.commits.flush()
+            self._ports.engine.write([(Space.META, BOOTSTRAPPED_KEY, sealed(msgspec.msgpack.encode(rank)))])
+            self._ports.engine.sync(synced)
+        except StorageError as error:
+            self._noted = False
+            log.error("could not record the end of the bootstrap: %s", error)
+
+    # --- for people ---
+
+    def report(self) -> dict[str, Any]:
+        """Return this node's progress for `quorate transfers`, and the members that its partitions wait for."""
+        elapsed_s = max(0.001, (self._ports.clock.monotonic_ms() - self._began_ms) / 1000)
+        received = self._ports.counters.get("records_received_in_repair", 0) - self._began_records
+        size_bytes = self._ports.counters.get("exchange_bytes", 0) - self._began_bytes
+        # Nearly all data arrives in a partition's first comparison. So estimate the time left from the partitions that
+        # have not had one.
+        untouched = sum(not any(compared.values()) for compared in self.waiting.values())
+        touched = self.total - untouched
+        seconds_left = round(elapsed_s * untouched / touched, 1) if touched and self.waiting else None
+        return {
+            "partitions": self.total,
+            "partitions_left": len(self.waiting),
+            "received_records": received if self.total else 0,
+            "received_bytes": size_bytes if self.total else 0,
+            "bytes_per_s": round(size_bytes / elapsed_s) if self.waiting else 0,
+            "seconds_left": seconds_left,
+            "waits_for": self._rows(),
+        }
+
+    def _rows(self) -> list[dict[str, Any]]:
+        groups: dict[tuple[int, ...], list[int]] = {}
+        for (_, partition), awaited in self._awaited(sorted(self.waiting)).items():
+            groups.setdefault(tuple(awaited), []).append(partition)
+        return [
+            {
+                "partitions": sorted(set(partitions)),
+                "members": self._peers.names(list(members)),
+                "reason": "to be compared with, or copied from, these replicas",
+            }
+            for members, partitions in sorted(groups.items())[:ROWS_MAX]
+        ]
+
+
+def _sources(placed: JointPlacement) -> tuple[tuple[int, ...], ...]:
+    """Return the groups of members to copy a partition from: its old replicas, and any further ones in other
+    regions."""
+    return (placed.bootstrap[0], *placed.given_up)

@@ -1,0 +1,159 @@
+"""One node's part of `quorate repair`: a full pass of anti-entropy with all others, while periodic exchanges pause.
+
+It first rebuilds the hash trees, which verifies every record's checksum, and then runs an exchange with each peer.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any, Final
+
+from quorate.dynamo.repair.exchange import ExchangeFigures, PartitionFigures
+from quorate.net.waits import pause, run
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.upkeep.repair.anti_entropy import NodeAntiEntropy
+
+log = logging.getLogger(__name__)
+
+RUNNING: Final = ("verifying", "comparing")
+PROGRESS_MS: Final = 200.0
+POLL_MS: Final = 50.0
+VERIFY_STALL_MS: Final = 60_000.0
+"""The repair fails if no partition's tree has been rebuilt for this long."""
+RETRIES_MAX: Final = 30
+RETRY_MS: Final = 1_000.0
+"""The wait between attempts with a peer whose trees are being rebuilt."""
+
+
+class Repair(Component):
+    """The state of the running repair, or of the last one."""
+
+    def __init__(self, node: NodeContext, anti_entropy: NodeAntiEntropy) -> None:
+        super().__init__(node)
+        self._anti_entropy = anti_entropy
+        self._state = "idle"
+        self._bucket = b""
+        self._reason = ""
+        self._damaged = 0
+        self._verified = 0
+        self._progress: dict[int, dict[str, Any]] = {}
+        self._began_ms = 0.0
+        self._ended_ms = 0.0
+
+    def begin(self, bucket: bytes = b"") -> None:
+        """Start a repair of one bucket, or of all if `bucket` is empty. Does nothing while one is running."""
+        if self._state in RUNNING:
+            return
+        self._state, self._bucket, self._reason = "verifying", bucket, ""
+        self._damaged = self._verified = 0
+        self._progress = {member: {"state": "waiting"} for member in self._view.other_numbers if self._shares(member)}
+        self._began_ms = self._ended_ms = self._ports.clock.monotonic_ms()
+        run(self._pass())
+
+    def status(self, reply: Callable[[dict[str, Any]], None]) -> None:
+        """Reply with the repair's progress. During a repair the reply is delayed briefly, so a client can poll in a
+        loop."""
+        if self._state in RUNNING:
+            self._ports.scheduler.call_later(PROGRESS_MS, lambda: reply(self.document()))
+        else:
+            reply(self.document())
+
+    def document(self) -> dict[str, Any]:
+        end_ms = self._ports.clock.monotonic_ms() if self._state in RUNNING else self._ended_ms
+        return {
+            "state": self._state,
+            "bucket": self._bucket.decode(errors="backslashreplace") or None,
+            "reason": self._reason,
+            "partitions": self._view.ring.partitions,
+            "verified": self._verified,
+            "damaged": self._damaged,
+            "peers": {self._peers.names([member])[0]: dict(peer) for member, peer in self._progress.items()},
+            "received": sum(peer.get("received", 0) for peer in self._progress.values()),
+            "sent": sum(peer.get("sent", 0) for peer in self._progress.values()),
+            "complete": self._state == "done" and all(peer["state"] == "done" for peer in self._progress.values()),
+            "seconds": round((end_ms - self._began_ms) / 1000, 1),
+        }
+
+    def _shares(self, member: int) -> bool:
+        view = self._view
+        n_values = [view.bucket(self._bucket).scheme] if self._bucket else self._storage.trees.schemes()
+        return any(found.stores and member in found.partners for n in n_values for found in view.placements_of(n))
+
+    async def _pass(self) -> None:
+        await self._anti_entropy.hold()
+        try:
+            if await self._verify():
+                self._state = "comparing"
+                for member in self._progress:
+                    await self._compare(member)
+                self._state = "done"
+        except Exception:
+            self._state, self._reason = "failed", "an error has ended it; see the node's log"
+            raise
+        finally:
+            self._ended_ms = self._ports.clock.monotonic_ms()
+            self._anti_entropy.release()
+
+    async def _verify(self) -> bool:
+        """Rebuild all hash trees. False if that stalls."""
+        trees = self._storage.trees
+        trees.rebuild_all()
+        n = trees.schemes()[0]
+        moved_ms = self._ports.clock.monotonic_ms()
+        while self._verified < self._view.ring.partitions:
+            await pause(self._ports, POLL_MS)
+            before = self._verified
+            self._verified = sum(trees.ready(partition, n) for partition in range(self._view.ring.partitions))
+            self._damaged = trees.report()["damaged_records"]
+            now_ms = self._ports.clock.monotonic_ms()
+            if self._verified > before:
+                moved_ms = now_ms
+            elif self._read_only_mode.reason or now_ms - moved_ms > VERIFY_STALL_MS:
+                self._state = "failed"
+                self._reason = self._read_only_mode.reason or "the scan of this node's records has stopped"
+                return False
+        return True
+
+    async def _compare(self, member: int) -> None:
+        """Run anti-entropy with `member` until all shared partitions have been compared. Gives up if the member is
+        unreachable, an exchange is aborted, or the retries run out."""
+        peer = self._progress[member]
+        peer.update(state="comparing", reason="", received=0, sent=0, differed=0, exchanges=0)
+        for _ in range(1 + RETRIES_MAX):
+            if not self._peers.usable(member):
+                peer.update(state="unreachable", reason="it is not connected, or does not answer")
+                return
+            stored = self._bucket and self._view.bucket_epochs.live(self._bucket)
+            exchange = self._anti_entropy.exchange(member, self._note, stored)
+            received, sent = peer["received"], peer["sent"]
+            self._show(peer, exchange.figures, received, sent)
+            figures = await self._anti_entropy.exchange_with(exchange)
+            self._show(peer, figures, received, sent)
+            if figures.complete:
+                peer["state"] = "done"
+                return
+            if figures.ended_because:
+                peer.update(state="given up", reason=figures.ended_because)
+                return
+            await pause(self._ports, RETRY_MS)
+        peer.update(state="given up", reason="some partitions could not be compared; see the node's log")
+
+    def _show(self, peer: dict[str, Any], figures: ExchangeFigures, received: int, sent: int) -> None:
+        peer.update(
+            shared=figures.shared,
+            compared=figures.compared,
+            differed=peer["differed"] + figures.differed,
+            unhashed=figures.unhashed,
+            unready=figures.unhashed,  # The first release's name for `unhashed`, kept for compatibility.
+            failed=figures.failed,
+            received=received + figures.received,
+            sent=sent + figures.sent,
+        )
+
+    def _note(self, member: int, found: PartitionFigures) -> None:
+        peer = self._progress[member]
+        peer["compared"] = peer.get("compared", 0) + 1
+        if not self._bucket:
+            self._anti_entropy.note(member, found)

@@ -1,0 +1,427 @@
+"""Merges the records of a backup into their replicas, one batch at a time.
+
+A record goes to all replicas of its key, as in a repair. When W of them have it, the key is read back, because a later
+write or delete may hide it. A key that was new to all replicas is not read back. A batch travels as one block for each
+member (`block_writes`), except with large collections or several regions.
+
+A merge into a bucket that may hold keys first reads each key's copies, and leaves out the records that must not be
+combined with them (`interface.merged_backups`).
+
+Before the first batch, every member switches to new actor ids, above those in the backup's vector clocks (`begin`,
+`dynamo.versions.epochs`). The backed-up cluster had the same member numbers, and a shared actor would make two
+different writes look like one.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.failure import Failure
+from quorate.base.feature_level import GROUPS_LEVEL
+from quorate.base.keyspace import ALL_BUCKETS, bucket_name, canonical_name, slot_of_name, storage_key
+from quorate.base.limits import (
+    BLOCK_RECORDS_MAX,
+    BYTES_PER_MS_MIN,
+    EXCHANGE_RECORDS_PER_OPERATION,
+    REQUEST_TIMEOUT_MAX_MS,
+    RESTORE_BATCHES_MAX,
+)
+from quorate.dynamo.requests import GetRequest, GetResult
+from quorate.dynamo.ring.buckets import is_read_only
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.versions.actor import BIRTH_RANDOM_BITS, first_epoch
+from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.interface.merged_backups import Source, holds_expired_of, may_merge, outcome_of, outlives
+from quorate.interface.store import Admin, RestoredRecord
+from quorate.metadata.bucket_epochs import NOT_STAGED
+from quorate.metadata.view import NodeView
+from quorate.net.messages import Status
+from quorate.net.waits import Wait, admission, pause, run, together
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.upkeep.buckets.conversion import without_revived
+from quorate.node.upkeep.restore.block_writes import BlockWrites
+from quorate.replica.streamer import RangeStreamer, range_of
+from quorate.replica.tombstones.stamps import time_of
+from quorate.values.conversion_rules import revives_elements, settled
+from quorate.values.expiry.key_epochs import lives
+from quorate.values.pages.layout import is_paged, paged_bytes
+from quorate.values.pages.page_set import is_page
+from quorate.values.registers.register_types import NO_BALLOT
+from quorate.values.registers.registers import decode_register, encode_register, trace_in
+from quorate.values.versions.algebra import resolve_last_write_wins
+
+WRITE_TIMEOUT_MS: Final = 5_000
+READS_AT_ONCE: Final = 32
+READ_ATTEMPTS_MAX: Final = 4
+EPOCHS_AHEAD_MAX: Final = (366 * 86_400_000) << BIRTH_RANDOM_BITS
+"""An actor id encodes the time when it was created. A restore is refused if the backup has one that is more than a year
+ahead of this node's clock."""
+_PLAIN_RECORD: Final = 0x93
+"""The first byte of an encoded record that lacks the extra fields of a `conflicts=none` key."""
+_ANSWERS: Final = (Status.OK, Status.ABSENT, Status.NOT_READY, Status.DAMAGED)
+"""The reply statuses that count as an answer from a replica. A replica with missing or damaged records counts too,
+because the restore may be meant to refill it."""
+_BUSY: Final = Failure("overloaded", "this node is already restoring as many records as it can", retry_after_ms=100)
+
+
+class Restoring(Component):
+    """Implements `interface.store.Store.begin_restore`, `restore` and `hold_writes`."""
+
+    def __init__(self, node: NodeContext) -> None:
+        super().__init__(node)
+        self._blocks = BlockWrites(node)
+        self._streamer = RangeStreamer(node.parts)
+        self._cross_region = node.cross_region
+        self._batches = 0
+
+    def begin(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
+        if known_epoch > first_epoch(self._ports.clock.wall_ms(), 0) + EPOCHS_AHEAD_MAX:
+            problem = "this node's clock is more than a year behind that of the cluster that was backed up: set it"
+            reply(Failure("caller", problem))
+        elif refusal := self._refusal():
+            reply(refusal)
+        else:
+            self._storage.epochs.pass_over(known_epoch, lambda: run(self._look(bucket), reply))
+
+    def hold(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
+        held = self._node.write_holds.hold(bucket, duration_ms)
+        reply(Admin({"held_ms": duration_ms}) if held else _BUSY)
+
+    async def _look(self, bucket: bytes) -> Admin | Failure:
+        """Report whether this node's copy of `bucket`, or of all buckets, is empty. Tombstones count as content."""
+        if refusal := self._refusal():
+            return refusal
+        if not await self._storage.tails.applied(bucket or ALL_BUCKETS):
+            return Admin({"empty": False, **self._bucket_states()})
+        try:
+            found = await (self._holds_bucket(bucket) if bucket else self._holds_anything())
+        except StorageError as error:
+            return Failure("unavailable", str(error))
+        return Admin({"empty": not found, **self._bucket_states()})
+
+    def _bucket_states(self) -> dict[str, Any]:
+        """The cluster state that `quorate restore` needs before it merges a backup, for example to skip buckets that
+        are read-only or were replaced after the backup."""
+        metadata = self._view.metadata
+        table = metadata.bucket_epochs
+        stamps = self._storage.stamps.stamps
+        return {
+            "cluster_id": metadata.ring.cluster_id,
+            "compares": True,
+            "grace_ms": max(self._ports.options.grace_ms, self._ports.options.collect_quiet_ms),
+            "collected_ms": max([time_of(collected) for _, collected in stamps.values()], default=0),
+            "freed": table.freed or 0,
+            "live": {"": table.shared.live, **{name.hex(): entry.live for name, entry in table.buckets.items()}},
+            "read_only": [name.hex() for name, settings in metadata.buckets.buckets.items() if settings.read_only],
+        }
+
+    async def _holds_anything(self) -> bool:
+        if self._storage.hints.by_replica:
+            return True
+        async for prefix in self._streamer.buckets():
+            if self._view.bucket_epochs.is_live(prefix[3:]):
+                return True
+        return False
+
+    async def _holds_bucket(self, bucket: bytes) -> bool:
+        view = self._view
+        prefixes = (storage_key(one, view.bucket_epochs.live(bucket), b"") for one in range(view.ring.partitions))
+        async for chunk in self._streamer.records(map(range_of, prefixes)):
+            if chunk.count:
+                return True
+        return False
+
+    def take(
+        self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None], source: Source | None = None
+    ) -> None:
+        def done(result: Admin | Failure) -> None:
+            self._batches -= 1
+            reply(result)
+
+        if refusal := self._refusal():
+            reply(refusal)
+        elif self._batches >= RESTORE_BATCHES_MAX:
+            reply(_BUSY)
+        else:
+            self._batches += 1
+            run(self._take(records, source), done)
+
+    async def _take(self, records: Sequence[RestoredRecord], source: Source | None) -> Admin | Failure:
+        if self._sends_blocks():
+            await self._load.transfers.step()
+        else:
+            await admission(self._ports, self._load.background, 1 + len(records) // EXCHANGE_RECORDS_PER_OPERATION)
+        table = self._view.bucket_epochs
+        named = dict.fromkeys([one for one, _, _ in records])
+        buckets = {one: table.live(one) if one == bucket_name(one) else one for one in named}
+        records = [(buckets[one], key, body) for one, key, body in records]
+        if any(map(table.is_retired, buckets.values())):
+            return Failure("caller", NOT_STAGED)
+        if any(map(table.is_closed, buckets.values())):
+            return Failure("unavailable", "the ring is being changed; restore again")
+        if read_only := [one for one in buckets.values() if self._view.bucket(one).read_only and table.is_live(one)]:
+            return Failure("caller", is_read_only(bucket_name(read_only[0])))
+        try:
+            now_ms = self._ports.clock.wall_ms()
+            writes = [_Restored(self._view, record, now_ms) for record in records if not is_page(record[2])]
+            self._take_pages(records, writes)
+        except StorageError as error:
+            return Failure("unavailable", f"a large collection cannot be stored: {error}; restore again")
+        except msgspec.DecodeError as error:
+            return Failure("caller", f"a record of the backup cannot be read: {error}")
+        sent = writes if source is None else await self._mergeable(writes, source, now_ms)
+        if sent is None:
+            return Failure("unavailable", "the present keys cannot be read; see `quorate status`, and restore again")
+        if not await self._drop_revived(sent, now_ms):
+            return Failure("unavailable", "the expired members of a large collection cannot be left out; restore again")
+        return await self._send(writes, sent)
+
+    async def _drop_revived(self, writes: list[_Restored], now_ms: int) -> bool:
+        """Remove the expired collection elements that would reappear in a bucket that keeps only a key's latest sibling
+        (`node.upkeep.buckets.conversion`). False if that fails."""
+        for write in writes:
+            if write.reviving is not None:
+                record = await without_revived(self._storage.pages, write.key, write.reviving, now_ms)
+                if record is None:
+                    return False
+                write.become(record)
+        return True
+
+    async def _send(self, writes: list[_Restored], sent: list[_Restored]) -> Admin | Failure:
+        """Send the records in `sent` to their replicas. The reply counts the outcomes of all `writes`, including those
+        that were not sent."""
+        table = self._view.bucket_epochs
+        if self._sends_blocks() and len(sent) <= BLOCK_RECORDS_MAX and not any(write.is_paged for write in sent):
+            stored = await self._stored_in_blocks(sent)
+        else:
+            stored = await together(Wait(partial(run, self._stored(write))) for write in sent)
+        if all(stored):
+            counted = await self._counted(writes)
+            # Count the records that did not reach every replica. Only `bucket load` needs this, so count only those for
+            # bucket contents that clients cannot see yet.
+            missed = sum([write.is_missed and not table.is_live(write.name[0]) for write in writes])
+            return Admin({**counted.document, "missed": missed}) if missed and isinstance(counted, Admin) else counted
+        problem = f"{stored.count(False)} of {len(stored)} records did not reach enough replicas"
+        return Failure("unavailable", f"{problem}; see `quorate status`, and restore again")
+
+    async def _mergeable(self, writes: list[_Restored], source: Source, now_ms: int) -> list[_Restored] | None:
+        """Read the replicas' copies of each key, and return the `writes` that may be merged with them. None if too few
+        replicas answer, or the ring has changed."""
+        version = self._view.version
+        found: list[_Restored] = []
+        for first in range(0, len(writes), READS_AT_ONCE):
+            await self._load.transfers.step()
+            if not await self._storage.tails.applied(ALL_BUCKETS):
+                return None
+            chunk = writes[first : first + READS_AT_ONCE]
+            replies = await together(
+                self._asked_for_copies(one, version, one.placement.other_write_replicas) for one in chunk
+            )
+            for write, replied in zip(chunk, replies, strict=True):
+                copies = self._copies(write, replied)
+                if copies is None or self._view.version != version:
+                    return None
+                if not may_merge(write.record, source, copies, write.bucket.serialised):
+                    continue
+                found.append(write)
+                if not await self._spare_live_elements(write, copies, version, now_ms):
+                    return None
+        return found
+
+    async def _spare_live_elements(self, write: _Restored, copies: list[Record], version: int, now_ms: int) -> bool:
+        """Keep the expired collection elements in `write` if a replica has extended their TTL. Returns False if that is
+        unknown, because a replica did not answer."""
+        record = write.reviving
+        if record is None or not holds_expired_of(record, copies, now_ms):
+            return True
+        others = [member for member in write.placement.all_replicas if member != self._ports.number]
+        replies = await self._asked_for_copies(write, version, others)
+        if any(outlives(copy, record, now_ms) for copy in self._copies(write, replies) or copies):
+            write.reviving = None
+            return True
+        return all(member in replies and replies[member].status in _ANSWERS for member in others)
+
+    def _asked_for_copies(self, write: _Restored, version: int, members: Sequence[int]) -> Wait[Any]:
+        """Read the key's record directly from `members`. A normal get could delete the key as expired, although the
+        backup has a longer TTL for it."""
+        others = [member for member in members if self._peers.usable(member)]
+        return self._streamer.fetch(others, write.key, version, _timeout_ms(len(write.body)))
+
+    def _copies(self, write: _Restored, replies: dict[int, Any]) -> list[Record] | None:
+        """Decode the replicas' records of a key, including this node's. None if the replicas that did not answer form a
+        write quorum, since they could hold an acknowledged write that the others lack."""
+        bodies: dict[int, bytes] = {member: one.body for member, one in replies.items() if one.status in _ANSWERS}
+        try:
+            if write.placement.stores:
+                stored = self._storage.records.read(write.key, remember=False)
+                bodies[self._ports.number] = b"" if stored is None else stored[2]
+        except DamagedRecord:
+            bodies[self._ports.number] = b""
+        except StorageError:
+            return None
+        if write.is_on_enough([member for member in write.placement.write_replicas if member not in bodies]):
+            return None
+        return [copy for copy in map(_readable, dict.fromkeys(bodies.values())) if copy is not None]
+
+    def _sends_blocks(self) -> bool:
+        return not self._view.region_of
+
+    async def _stored_in_blocks(self, writes: list[_Restored]) -> list[bool]:
+        """Send the records to all their replicas. Returns, in any order, whether each has reached enough of them."""
+        groups: dict[tuple[BucketView, Placement], list[_Restored]] = {}
+        for write in writes:
+            groups.setdefault((write.bucket, write.placement), []).append(write)
+        blocks: dict[int, list[tuple[bytes, bytes]]] = {}
+        for (_, placement), group in groups.items():
+            pairs = [(write.key, write.body) for write in group]
+            for member in placement.write_replicas:
+                blocks.setdefault(member, []).extend(pairs)
+        found = await self._blocks.write(blocks, _timeout_ms(sum([len(write.body) for write in writes])))
+        not_new = {key for keys in found.values() for key in keys}
+        stored: list[bool] = []
+        for (_, placement), group in groups.items():
+            stored += [group[0].is_on_enough(list(found))] * len(group)
+            is_missed = not all(member in found for member in placement.write_replicas)
+            for write in group:
+                write.is_missed, write.is_new = is_missed, not is_missed and write.key not in not_new
+        return stored
+
+    def _take_pages(self, records: Sequence[RestoredRecord], writes: list[_Restored]) -> None:
+        """Store the pages of large collections, and keep them until the replicas have fetched them.
+
+        In a backup, pages come before the record that refers to them. Raises `StorageError`, `msgspec.DecodeError`.
+        """
+        pages = self._storage.pages
+        for bucket, key, encoded in records:
+            if is_page(encoded):
+                partition = self._view.ring.partition_of_slot(slot_of_name(canonical_name(bucket, key)))
+                pages.take_restored(storage_key(partition, bucket, key), encoded)
+        for write in writes:
+            if write.is_paged:
+                pages.require(write.key, write.record)
+
+    async def _counted(self, writes: list[_Restored]) -> Admin | Failure:
+        """Read the restored keys back, and count how many have each `merged_backups.Outcome`."""
+        now_ms = self._ports.clock.wall_ms
+        began_ms = now_ms()
+        live = {write for write in writes if lives(write.record, began_ms)}
+        unread = [write for write in writes if (write in live and not write.is_new) or self._may_miss_leader(write)]
+        outcomes: Counter[str] = Counter(tombstones=len(writes) - len(live), restored=len(live.difference(unread)))
+        failures = 0
+        while unread:
+            await self._load.transfers.step()
+            chunk, unread = unread[:READS_AT_ONCE], unread[READS_AT_ONCE:]
+            failure: Failure | None = None
+            for write, found in zip(chunk, await together(map(self._read, chunk)), strict=True):
+                if isinstance(found, Failure):
+                    failure = found
+                    unread.append(write)
+                elif write in live:
+                    outcomes[outcome_of(write.record, found, now_ms())] += 1
+            failures = 0 if failure is None else failures + 1
+            if failure is not None and failures >= READ_ATTEMPTS_MAX:
+                return Failure("unavailable", f"restored keys cannot be read: {failure.message}; restore again")
+            await pause(self._ports, failures * _BUSY.retry_after_ms)
+        return Admin({"restored": 0, **+outcomes})
+
+    def _read(self, write: _Restored) -> Wait[GetResult | Failure]:
+        properties = write.bucket.properties
+        r = write.bucket.n if self._may_miss_leader(write) else max(properties.r, properties.n - properties.w + 1)
+        return Wait(lambda resume: self._node.get(GetRequest(*write.name, r=r), resume))
+
+    def _may_miss_leader(self, write: _Restored) -> bool:
+        """True if a `conflicts=none` record must be confirmed by its group's leader (`node.consistent.groups.path`)."""
+        view = self._view
+        is_in_group = write.bucket.serialised and view.level >= GROUPS_LEVEL
+        return write.is_missed and is_in_group and view.bucket_epochs.is_live(write.name[0])
+
+    async def _stored(self, write: _Restored) -> bool:
+        """Send the record to all its replicas. True if enough of them have stored it."""
+        key, body, bucket, placement = write.key, write.body, write.bucket, write.placement
+        others = [member for member in placement.other_write_replicas if self._peers.usable(member)]
+        timeout_ms = _timeout_ms(len(body) + paged_bytes(write.record))
+        sent = Wait[Any](partial(run, self._streamer.send(others, key, body, bucket, self._view.version, timeout_ms)))
+        local: list[Wait[Any]] = [self._streamer.store_here(key, body, bucket)] if placement.stores else []
+        *here, stored_by = await together([*local, sent])
+        self._cross_region.send(key, body, bucket.flags, placement)
+        members = [*stored_by, self._ports.number] if any(here) else stored_by
+        write.is_missed = not all(member in members for member in placement.write_replicas)
+        return write.is_on_enough(members)
+
+    def _refusal(self) -> Failure | None:
+        reason = self._read_only_mode.reason or ("" if self._view.serves else "it is starting")
+        return Failure("unavailable", f"this node does not accept writes now: {reason}") if reason else None
+
+
+def _readable(body: bytes) -> Record | None:
+    try:
+        return decode_register(body) if body else None
+    except msgspec.DecodeError:
+        return None  # Treat an undecodable copy as absent. The next write to the key replaces it.
+
+
+def _timeout_ms(size_bytes: int) -> int:
+    return min(WRITE_TIMEOUT_MS + size_bytes // BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS)
+
+
+class _Restored:
+    """One record of a backup, adapted to its bucket in this cluster, with its replicas."""
+
+    __slots__ = ("body", "bucket", "is_missed", "is_new", "is_paged", "key", "name", "placement", "record", "reviving")
+
+    def __init__(self, view: NodeView, restored: RestoredRecord, now_ms: int) -> None:
+        """Raises `msgspec.DecodeError` if the record cannot be decoded."""
+        name, key, body = restored
+        record = decode_record(body)
+        trace = trace_in(body)
+        if body[0] != _PLAIN_RECORD and (decode_register(body).ballot != NO_BALLOT or trace):
+            # Strip the Paxos ballot, which means nothing outside the cluster that issued it.
+            body = encode_record(record)
+        self.bucket: BucketView = view.bucket(name)
+        self.reviving: Record | None = None
+        """The record with all its siblings, if dropping all but the latest would make expired collection elements
+        reappear. Those elements must then be removed before it is sent. Otherwise None."""
+        bucket = self.bucket
+        if len(record.siblings) > 1 and (bucket.last_write_wins or bucket.serialised or bucket.converting):
+            kept = settled(record, "siblings", now_ms)
+            self.reviving = kept if revives_elements(kept, now_ms) else None
+            body = encode_record(self._resolved(kept))
+        elif trace and self.bucket.serialised:
+            body = encode_register(record, NO_BALLOT, trace=trace)
+        partition = view.ring.partition_of_slot(slot_of_name(canonical_name(name, key)))
+        self.placement: Placement = self.bucket.placements[partition]
+        self.key = storage_key(partition, name, key)
+        self.name = (name, key)
+        self.body = body
+        self.record = record if body is restored[2] else decode_record(body)
+        self.is_paged = is_paged(record)
+        self.is_missed = False
+        """True if some replica has not confirmed the batch that held this record."""
+        self.is_new = False
+        """True if no replica held the key before. No newer write can then hide the record, so it is not read back."""
+
+    def _resolved(self, record: Record) -> Record:
+        return resolve_last_write_wins(record) if self.bucket.last_write_wins else record
+
+    def become(self, record: Record) -> None:
+        """Replace the record to restore by `record`, reduced to its winner in a last-write-wins bucket."""
+        self.record = self._resolved(record)
+        self.body = encode_record(self.record)
+        self.is_paged = is_paged(self.record)
+
+    def is_on_enough(self, members: Sequence[int]) -> bool:
+        """True if `members` include a write quorum for this key. During a ring change, both the old and the new
+        replicas need one. If there are fewer replicas than w, all of them are needed."""
+        sides = self.placement.sides or (self.placement.write_replicas,)
+        needed = self.bucket.needed(self.bucket.w, self.placement)
+        return all(
+            sum(number in members for number in side) >= min(w, len(side))
+            for side, w in zip(sides, needed, strict=True)
+        )

@@ -1,0 +1,73 @@
+"""Tells a peer which of its records this node holds too, so that replicas that agree exchange only digests.
+
+A peer that hands over or converts records then sends only the missing ones. A peer that was restored from a backup
+removes those that no replica holds, because they may have been deleted since (`missed_collections`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+
+from quorate.base.errors import DamagedRecord, PeerError, StorageError
+from quorate.base.limits import HOLDS_ENTRIES_MAX, IN_FLIGHT_REQUESTS_MAX
+from quorate.net.messages import Status
+from quorate.net.waits import run
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.upkeep.tombstones.waiting_proofs import partitions_of
+from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply
+from quorate.replica.tombstones.stamps import NONE, Stamps
+
+
+class HeldKeys(Component):
+    def __init__(self, node: NodeContext, meet: Callable[[Mapping[int, Stamps]], None]) -> None:
+        """`meet` is `MissedCollections.meet`. If the peer says that it has missed a purge of tombstones, `meet` checks
+        whether this node has missed it too."""
+        super().__init__(node)
+        self._meet = meet
+        node.peers.dispatch.register({HoldsAsk: self.on_holds_ask, HoldsReply: node.peers.dispatch.on_reply})
+
+    def on_holds_ask(self, member: int, message: HoldsAsk, age_ms: float) -> None:
+        """Raises `PeerError` if the request has too many entries."""
+        if len(message.entries) > HOLDS_ENTRIES_MAX:
+            raise PeerError(f"a peer asked about {len(message.entries)} keys at once; {HOLDS_ENTRIES_MAX} are allowed")
+        if message.remaining_ms <= age_ms:
+            self._ports.count("expired_requests_dropped")
+        elif message.ring_version == self._view.version:
+            run(self._reply_to(message), partial(self._peers.send, member))
+        elif self._rings.admits(member, message, age_ms) is False:
+            self._peers.send(member, HoldsReply(message.id, Status.STALE_RING, []))
+
+    async def _reply_to(self, message: HoldsAsk) -> HoldsReply:
+        commits, refusal = self._storage.commits, HoldsReply(message.id, Status.FENCED, [])
+        if self._read_only_mode.broken or not self._view.serves or commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX:
+            return refusal
+        partitions = partitions_of(message.entries)
+        if message.stamp:
+            self._meet(dict.fromkeys(partitions, (0, message.stamp)))
+        if not all(self._can_tell(partition, bool(message.stamp)) for partition in partitions):
+            confirmed = min(self._storage.stamps.stamps.get(partition, NONE)[0] for partition in partitions)
+            return HoldsReply(message.id, Status.NOT_READY, [], confirmed)
+        try:
+            places = [place for place, (key, digest) in enumerate(message.entries) if self._holds(key, digest)]
+        except StorageError:
+            return refusal
+        # Reply only after an fsync, because the peer may then delete its own copies of the listed records.
+        return HoldsReply(message.id, Status.OK, places) if await commits.committed(synced=True) else refusal
+
+    def _can_tell(self, partition: int, strictly: bool) -> bool:
+        """True if this node's answer for `partition` can be trusted.
+
+        `strictly` means that the peer was restored from a backup, and will delete each old record that no replica
+        holds. Only a node that has missed no purge of tombstones may then answer, because it is sure to have all old
+        records.
+        """
+        return partition not in (self._storage.stamps.missed if strictly else self._bootstrap.held_back)
+
+    def _holds(self, key: bytes, digest: int) -> bool:
+        try:
+            stored = self._storage.records.read_written(key, remember=False)
+        except DamagedRecord:
+            return False
+        return self._view.placement_of(key).stores and stored is not None and stored[0] == digest

@@ -1,0 +1,143 @@
+"""When a tombstone or an expired value may be garbage-collected, and why the deleted value cannot return.
+
+A sibling is *dead* if no reader will see it: a tombstone from when it was written, and a value from its expiry. It may
+be collected once it died before the *horizon*, which is at least `grace_ms` ago. There are two ways:
+
+- If the record keeps another sibling, only the dead ones go, and the clock stays. This is always safe: an event that
+  the clock covers and that is not among the siblings counts as overwritten everywhere.
+- If all siblings are dead, the record goes with its clock, and nothing shows any more that an older copy is outdated.
+  This needs a *proof* from **every member** that no older copy is left (`CollectAsk`). Each replica confirms that it
+  holds the same record, each other member that it holds none, and all that they have no hint of the key. They sync
+  before they answer, and are asked again after `COLLECT_QUIET_MS`. Only then do the replicas remove the record.
+
+The same proof lets a live record drop its old trees of counter resets (`values.collections.reset_trees`). A member that
+cannot confirm prevents collection, which costs only space.
+
+No event in a record's clock has a later HLC time than its latest sibling, or than a sibling collected earlier. So if
+all siblings were dead before the horizon, every older version is from before the horizon, whatever the wall clocks
+said. An older version, or the record itself, could be in these places when it is removed:
+
+1. A replica. It has confirmed that it holds this record, so it holds no older one.
+2. A replica that misses `Collect`. It may spread the dead record again, which is then collected again. That record's
+   clock covers no later write of the key, because a store without a record writes as a new actor.
+3. A member that loses power after it has confirmed. It synced before it answered.
+4. A store that is restored from a backup, and has forgotten its confirmation. It finds out before it serves any peer
+   (`replica.tombstones.stamps`), and removes its old copies (`missed_collections`). A founder restored to when it was
+   alone can collect alone, but its stamp shows the old ring, so the others ignore it and return what they hold.
+5. A damaged copy. It counts as absent, and is never returned.
+6. A hint. Its holder does not confirm until the hint is delivered.
+7. A write, read repair or forwarded request in flight. It is dropped after its deadline, at most
+   `REQUEST_TIMEOUT_MAX_MS`, or twice that for a read repair. `COLLECT_QUIET_MS` is longer, and no member has an older
+   version to send in that time. The second round finds any that has arrived as a hint.
+8. A record that anti-entropy is moving. It is stored within `EXCHANGE_RECORDS_HELD_MAX_MS`, or dropped.
+9. The memory of a suspended machine. A member confirms the second round only if `COLLECT_QUIET_MS` has passed on its
+   own monotonic clock, in the same process.
+10. A forwarded or retried put. It creates a new event, and an old context brings no version back.
+11. The record cache or the commit queue. A removal goes through both.
+12. A former replica of the key. It does not confirm until it has handed its record over (`sweep`). Nothing is collected
+    during a ring change.
+13. A node that has left the cluster. Nothing is collected while it is connected, and case 4 applies if it reconnects.
+    After a forced removal, nothing is collected for `grace_ms`, so the node can return with values that only it has.
+14. A late or repeated `Collect`. It applies only to a record with the digest that was confirmed.
+
+Wall clocks decide only how long dead siblings are kept. Each member refuses a horizon that is ahead of its own by more
+than the allowed skew. Collecting the latest sibling leaves a clock that covers a later event than any sibling, but a
+new put would need a timestamp more than `grace_ms` in the past to be earlier than that event.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
+from quorate.replica.tombstones.stamps import time_of
+from quorate.values.collections import reset_trees
+from quorate.values.elements.elements import has_names, latest_time
+from quorate.values.expiry.key_epochs import lives
+from quorate.values.versions.algebra import live_siblings
+from quorate.values.versions.attempts import representatives
+from quorate.values.versions.contexts import context_of
+from quorate.values.versions.losers import is_loser, without_losers
+
+NEVER: Final = 1 << 63
+"""A time later than any real one."""
+
+
+def dead_since_ms(sibling: Sibling) -> int:
+    """The Unix milliseconds from which `sibling` is dead; `NEVER` for a value without a TTL.
+
+    It is never earlier than the write itself, even if a slow clock has set the expiry.
+    """
+    written_ms = sibling.time >> LOGICAL_BITS
+    if sibling.kind != TOMBSTONE and not sibling.expiry_ms:
+        return NEVER
+    return max(written_ms, sibling.expiry_ms)
+
+
+def collectable(record: Record, horizon_ms: int) -> bool:
+    """True if anything in `record` has been dead since before `horizon_ms`.
+
+    A record without any siblings counts as dead. Such a record can arise if its bucket changes to last-write-wins while
+    tombstones are being removed.
+    """
+    if record.elements:
+        return collected(record, horizon_ms) is not record
+    if len(record.siblings) == 1:
+        return dead_since_ms(record.siblings[0]) < horizon_ms
+    return min(_dead_since_each(record.siblings), default=0) < horizon_ms
+
+
+def _dead_since_each(siblings: list[Sibling]) -> list[int]:
+    """The time from which each sibling is dead, in Unix milliseconds.
+
+    If sibling A hides sibling B from readers, B dies no later than A. Otherwise B would reappear when A is removed. A
+    sibling that loses under last-write-wins is dead from the time when the winner was written.
+    """
+    if len(siblings) == 1:
+        return [dead_since_ms(siblings[0])]
+    # Use each sibling's expiry as readers see it, because a later write may have shortened the stored TTL.
+    as_read = {one.dot: one for one in live_siblings(Record({}, siblings), 0)}
+    shown = [as_read.get(one.dot, one) for one in representatives(siblings)]
+    found = []
+    for sibling, other in zip(siblings, shown, strict=True):
+        is_hidden = is_loser(sibling) and not is_loser(other)
+        found.append(min(other.time >> LOGICAL_BITS if is_hidden else dead_since_ms(sibling), dead_since_ms(other)))
+    return found
+
+
+def may_be_collected(record: Record, stamp: int) -> bool:
+    """True if the garbage collection with the id `stamp` may have removed this key from the other replicas.
+
+    A stamp contains a time (`replica.tombstones.stamps`). A record that was written at or after that time is too new to
+    be affected.
+    """
+    return context_of(record).time >> LOGICAL_BITS < time_of(stamp)
+
+
+def collected(record: Record, horizon_ms: int) -> Record | None:
+    """`record` without what died before `horizon_ms`. None if nothing is left, and `record` itself if nothing died.
+
+    The elements of a set, hash or counter are removed only with the whole record, because another replica may know of a
+    longer TTL. The same holds for siblings that share the elements' TTL (`values.expiry.key_epochs`). The only elements
+    removed earlier are old counter resets (`values.collections.reset_trees`).
+    """
+    if len(record.siblings) == 1 and not record.elements:
+        return None if dead_since_ms(record.siblings[0]) < horizon_ms else record
+    since_ms = _dead_since_each(record.siblings)
+    left = [sibling for place, sibling in enumerate(record.siblings) if since_ms[place] >= horizon_ms]
+    is_old = latest_time(record.elements) >> LOGICAL_BITS < horizon_ms
+    if has_names(record.elements):
+        if context_of(record).time >> LOGICAL_BITS < horizon_ms and not lives(record, horizon_ms - 1):
+            return None
+        standing = without_losers(record.siblings)
+        if any(sibling.kind != TOMBSTONE for sibling in standing):
+            left = [sibling for sibling in record.siblings if sibling in standing or sibling in left]
+    elif not left and is_old:
+        return None
+    elements = reset_trees.collected(record.elements, horizon_ms)
+    return (
+        record
+        if len(left) == len(record.siblings) and elements is record.elements
+        else Record(record.clock, left, elements)
+    )

@@ -1,0 +1,75 @@
+"""Caches decoded collections, so that a command on one member need not decode all the others.
+
+Decoding takes a third of a microsecond for each element, which dominates a command from a few dozen elements on.
+Smaller records are cheaper to decode than to cache, unless they refer to a tree of pages.
+
+The cache has a young and an old half. A hit moves a key to the young half, and evictions come from the old one.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.base.limits import MIB
+from quorate.dynamo.versions.record import Record, decode_record
+from quorate.values.pages.layout import is_paged
+
+LARGE_BYTES: Final = 256
+"""The encoded size from which a record is cached."""
+KEPT_BYTES_MAX: Final = 4 * MIB
+"""The limit on the encoded size of all cached records. A single record may exceed it. Decoded records take about 7
+times as much memory."""
+
+Version = tuple[bytes, Record]
+"""A record, encoded and decoded."""
+Versions = tuple[Version, ...]
+"""The last two versions of one key. During a write, reads can find either the old or the new record."""
+
+
+class DecodedRecords:
+    def __init__(self) -> None:
+        self._young: dict[bytes, Versions] = {}
+        self._old: dict[bytes, Versions] = {}
+        self._bytes = 0
+
+    def decode(self, key: bytes, body: bytes) -> Record:
+        """Decode `body`, or return its cached record. Raises `msgspec.DecodeError` if it is malformed."""
+        if len(body) < LARGE_BYTES and key not in self._young:
+            return decode_record(body)
+        versions = self._young.get(key)
+        if versions is None:
+            versions = self._old.pop(key, ())
+            if versions:
+                self._young[key] = versions
+        for version in versions:
+            if version[0] == body:
+                return version[1]
+        record = decode_record(body)
+        self.remember(key, body, record)
+        return record
+
+    def remember(self, key: bytes, body: bytes, record: Record) -> None:
+        """Cache `record` as the decoded form of `body`, if it is large enough."""
+        if not record.elements or (len(body) < LARGE_BYTES and not is_paged(record)):
+            return
+        before = self._young.get(key)
+        if before is None:
+            before = self._old.pop(key, ())
+        kept: Versions = ((body, record),)
+        if before and len(before[-1][0]) + len(body) <= KEPT_BYTES_MAX:
+            kept = (before[-1], kept[0])
+        self._young[key] = kept
+        for version in kept:
+            self._bytes += len(version[0])
+        for version in before:
+            self._bytes -= len(version[0])
+        while self._bytes > KEPT_BYTES_MAX and len(self._young) + len(self._old) > 1:
+            self._drop_one(key)
+
+    def _drop_one(self, spared: bytes) -> None:
+        if not self._old:
+            self._old, self._young = self._young, {}
+            self._young[spared] = self._old.pop(spared)
+        _, versions = self._old.popitem()
+        for version in versions:
+            self._bytes -= len(version[0])

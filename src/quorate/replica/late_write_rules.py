@@ -1,0 +1,137 @@
+"""The rules for *late writes*: writes that a cut-off member acknowledges after the others have deleted or replaced the
+bucket. They land in an outdated *epoch*, or generation, of the bucket (`metadata.bucket_epochs`).
+
+A single node must accept a write with w=1, and the others cannot tell it from a node that is down. So a bucket may be
+deleted or replaced while one member of a region is away, and that member rescues its own late writes.
+
+Before a write with w=1, a member checks for *contact*: a recent answer from another member of its region. The command
+that deletes or replaces a bucket delays its reply until the absent member's contact has expired. So only writes without
+contact, or *lone* writes, can be late.
+
+The member records each period of lone writes (a *span*). It makes them under a new actor id, which keeps them apart
+from its earlier writes (`replica.lone_spans`). When contact returns, it copies them from outdated epochs into the
+current ones, as concurrent writes (`node.upkeep.buckets.late_writes`).
+
+It skips a span that certainly ended before the bucket changed. That test compares durations, so clocks need not agree.
+In doubt the writes are copied, just as writes survive a DEL that did not see them.
+
+Two absent members could acknowledge writes together, so the command is then refused (`could_acknowledge`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+from xxhash import xxh3_64_intdigest
+
+from quorate.dynamo.versions.actor import member_of, memberless_actor
+from quorate.dynamo.versions.record_types import Actor, Record
+from quorate.storage.element_types import Elements
+from quorate.values.crdt.sums import effective_resets, without_reset_increments
+from quorate.values.elements.elements import OBSERVED_RESET
+from quorate.values.elements.merge import place_of
+from quorate.values.pages import layout
+from quorate.values.pages.page_set import PageSet
+
+CONTACT_MS: Final = 700
+"""A member counts as in contact for this long after sending a request that another member has answered."""
+REPLY_DELAY_MS: Final = 800
+"""How long a command that deletes or replaces a bucket delays its reply if a member is away. This exceeds `CONTACT_MS`,
+so the absent member's contact has run out by the reply."""
+SPAN_MS: Final = 200
+SPANS_MAX: Final = 64
+_DRIFT: Final = 0.001
+"""The largest assumed difference between the rates of two clocks."""
+
+
+class LoneSpan(msgspec.Struct, frozen=True, array_like=True):
+    """A period in which this member accepted writes without contact to any other member of its region."""
+
+    first_actor: int
+    first_time: int
+    """Identifies the span's writes: their HLC time is at least `first_time`, and their actor id at least
+    `first_actor`."""
+    ring_version: int
+    staged: list[int]
+    """The ids of the bucket epochs that a bulk load was filling during the span. Their records belong to the load, and
+    must not be copied into a live bucket."""
+    ends_monotonic_ms: float
+    ends_wall_ms: int
+
+    def is_before(self, change_age_ms: float, monotonic_ms: float, wall_ms: int) -> bool:
+        """True if this span ended before the command that deleted or replaced the bucket replied. The bucket changed at
+        most `change_age_ms` ago.
+
+        The wall clock and the monotonic clock must both agree, because the first can jump and the second restarts on a
+        reboot.
+        """
+        age_ms = min(monotonic_ms - self.ends_monotonic_ms, wall_ms - self.ends_wall_ms)
+        return age_ms > change_age_ms * (1 + _DRIFT) - REPLY_DELAY_MS / 2
+
+
+def joined(spans: Sequence[LoneSpan]) -> LoneSpan:
+    """One span that covers all `spans`, which must be ordered by their beginnings."""
+    return replace(
+        spans[-1],
+        first_actor=min(one.first_actor for one in spans),
+        first_time=min(one.first_time for one in spans),
+        ring_version=min(one.ring_version for one in spans),
+        staged=sorted(set(spans[0].staged).intersection(*[one.staged for one in spans])),
+    )
+
+
+def thinned(spans: list[LoneSpan]) -> list[LoneSpan]:
+    """If there are more than `SPANS_MAX` spans, join the two adjacent ones that cover the shortest time."""
+    if len(spans) <= SPANS_MAX:
+        return spans
+    at = min(range(1, len(spans) - 1), key=lambda at: abs(spans[at + 1].ends_wall_ms - spans[at - 1].ends_wall_ms))
+    return [*spans[:at], joined(spans[at : at + 2]), *spans[at + 2 :]]
+
+
+def could_acknowledge(away: Collection[int], groups: Iterable[tuple[Collection[int], int]]) -> bool:
+    """True if the members in `away` could acknowledge a write without any other member. Each of `groups` is (members,
+    acknowledgements needed)."""
+    return any(sum(member in away for member in members) >= needed for members, needed in groups)
+
+
+def written_in(span: LoneSpan, pages: PageSet, record: Record, bucket_epoch: int) -> Record | None:
+    """The part of `record` that this member has written since `span` began, or None. Raises `PagesMissing`.
+
+    The result uses new actor ids. With the original ids, merging it into the current bucket would erase this member's
+    earlier writes, if a restore has put them there.
+    """
+    actors: dict[Actor, Actor] = {
+        actor: memberless_actor(xxh3_64_intdigest(b"%d %d" % (actor, bucket_epoch)))
+        for actor in record.clock
+        if actor >= span.first_actor and member_of(actor) == member_of(span.first_actor)
+    }
+    if not actors:
+        return None
+    time = span.first_time
+    siblings = [
+        replace(one, actor=actors[one.actor]) for one in record.siblings if one.actor in actors and one.time >= time
+    ]
+    elements = [
+        replace(one, actor=actors[one.actor])
+        for one in _elements_since(pages, record, time)
+        if one.actor in actors and one.time >= time and one.name[:1] != OBSERVED_RESET
+    ]
+    if not siblings and not elements:
+        return None
+    clock = {new: record.clock[actor] for actor, new in actors.items()}
+    return Record(clock, sorted(siblings, key=lambda one: one.dot), tuple(sorted(elements, key=place_of)))
+
+
+def _elements_since(pages: PageSet, record: Record, time: int) -> Elements:
+    """The collection elements of `record` that were written at or after `time`, and possibly some older ones. Counter
+    resets are already subtracted."""
+    elements = record.elements
+    if layout.is_paged(record):
+        others, trees = layout.split(pages, elements, 0)
+        elements = layout.joined(
+            others, [element for top in trees.values() for element in layout.elements_since(pages, top, time)]
+        )
+    return without_reset_increments(elements, effective_resets(elements, 0))

@@ -1,0 +1,185 @@
+"""The rules of quorum leases, and the table in which a replica keeps those it has granted.
+
+A key can have two coordinators whenever a replica leaves, returns or seems slow, because each node chooses one by its
+own view. A command that depends on the old value therefore acquires a lease from a majority of the replicas before it
+reads, and ends it when a majority has its write (`node.available.leases.quorum_lease`). Any two majorities overlap, so
+the next holder reads that write. A lease's *mode* decides which other leases it excludes.
+
+A grant expires, because its holder may have died. But the holder may only be paused, and write later. Two rules fence
+that write:
+- It must have an HLC time before `Grant.until`, and later holders write after that time. So it loses to their writes
+  under last-write-wins.
+- It is acknowledged only if the lease was held throughout.
+
+The oldest refused request is granted next, or a busy coordinator would keep the key forever.
+
+A command that *takes* data (a pop, GETDEL, or a *move* such as RENAME) fails without a lease, because two clients could
+get the same data. With several regions it also needs a lease in the first region that stores the key
+(`node.available.leases.first_region`). So does a GETSET that turns out to read and reset a counter.
+
+A lease that expires, or whose write fails, may leave a pop or GETDEL *in doubt*: its data may or may not be removed.
+Later holders then list what they take in *completion records* (`values.crdt.takes`).
+
+Grants are kept in memory, so a restarted node grants nothing for `HOLD_MS`.
+
+Two simpler designs fail. Handing keys back when a node returns misses a paused node, which does not know that it was
+away. Redoing a write that proves to be concurrent could discard the other write, which may already be acknowledged.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.base.failure import Code
+from quorate.values.crdt.takes import COMPLETIONS_KEPT_MS
+
+WRITE: Final = 0
+"""The mode for a write that `needs_lease`."""
+MOVE: Final = 1
+"""The mode for the lock of RENAME, SMOVE or a …STORE command (`node.available.leases.move_locks`)."""
+EXPIRE: Final = 2
+"""The mode for a change of a string's TTL. It excludes only `MOVE`, because a concurrent move could copy the value with
+its old TTL. Other writes merge with the change."""
+TAKE: Final = 3
+"""The mode for a command that takes data from a key stored in several regions. The first region grants it."""
+_RIVALS: Final = ((WRITE, MOVE), (WRITE, MOVE, EXPIRE), (MOVE,), (TAKE,))
+"""For each mode, the modes that it excludes."""
+
+HOLD_MS: Final = 200
+"""The shortest time for which a grant excludes other holders."""
+NEXT_MS: Final = 60
+"""How long a refused request keeps its place in the line."""
+FIRST_REGION_ROUND_TRIPS: Final = 8
+"""Round trips added to the timeout of a command that needs a `TAKE` lease: three for the command itself, and the rest
+for waiting in line."""
+KEPT_MS: Final = 60_000
+"""How long a replica remembers an expired grant, unless it grants the lease to another request first."""
+GRANTS_MAX: Final = 100_000
+LOCK_LAPSED: Final = Code.LOCK_EXPIRED.value
+
+
+class Grant:
+    """One request for a lease at one replica, which has granted or refused it."""
+
+    def __init__(self, member: int, number: int, key: bytes, mode: int, since_ms: int, until: int) -> None:
+        """`since_ms`: the Unix time when the command began to wait. `until`: its write's latest HLC time."""
+        self.member = member
+        self.number = number
+        self.key = key
+        self.mode = mode
+        self.since_ms = since_ms
+        self.until = until
+        self.is_target = False
+        """True for a lease on the target of a RENAME or similar. After it expires, only a `MOVE` lease revokes it."""
+        self.is_granted = False
+        self.ends_ms = 0.0
+
+
+class LeaseTable:
+    """The leases that one replica has granted, and the refused requests that are next in line."""
+
+    def __init__(self) -> None:
+        self._all: dict[tuple[int, int], Grant] = {}
+        """All requests by member and number, oldest first."""
+        self._by_key: dict[tuple[bytes, int], dict[tuple[int, int], Grant]] = {}
+        """All requests, grouped by key and mode."""
+        self._refused: dict[tuple[bytes, int, int], Grant] = {}
+        """The last refused request for each key, mode and member."""
+        self.expired_until = 0
+        """The latest `Grant.until` of all expired grants that were revoked. New holders must write after this time."""
+        self._in_doubt: dict[bytes, float] = {}
+        """For each key with a pop or GETDEL in doubt, until when it needs completion records. Oldest first."""
+        self._all_in_doubt_ms = float("-inf")
+
+    def grants(self, asked: Grant, hold_ms: float, now_ms: float, round_trip_ms: float = 0.0) -> bool:
+        """Grant the lease for `hold_ms` and return True, or else put `asked` in line. It keeps its place for an extra
+        `round_trip_ms`, which a distant node needs to ask again."""
+        self._forget_oldest(now_ms)
+        place = (asked.key, asked.mode, asked.member)
+        if place in self._refused:
+            self._remove(self._refused[place])
+        name = (asked.member, asked.number)
+        if name in self._all or len(self._all) >= GRANTS_MAX:
+            return name in self._all and self._all[name].is_granted
+        rivals = self._rivals(asked)
+        asked.is_granted = not any(one.ends_ms > now_ms and _precedes(one, asked) for one in rivals)
+        if asked.is_granted:
+            for one in rivals:
+                if one.ends_ms <= now_ms and (asked.mode == MOVE or not one.is_target):
+                    self._take_over(one, now_ms)
+        else:
+            self._refused[place] = asked
+        asked.ends_ms = now_ms + (hold_ms if asked.is_granted else NEXT_MS + round_trip_ms)
+        self._all[name] = asked
+        self._by_key.setdefault((asked.key, asked.mode), {})[name] = asked
+        return asked.is_granted
+
+    def end(self, member: int, number: int, is_in_doubt: bool = False, now_ms: float = 0.0) -> bool:
+        """End a lease. Returns True if it was granted, and has not since been revoked for another request."""
+        grant = self._all.get((member, number))
+        if grant is None:
+            return False
+        if is_in_doubt:
+            self._note_in_doubt(grant, now_ms)
+        self._remove(grant)
+        return grant.is_granted
+
+    def needs_completions(self, granted: Grant, now_ms: float) -> bool:
+        """True if an earlier lease on the key may have left a pop or GETDEL in doubt. If `granted` is a `WRITE` or
+        `MOVE` lease, any other `WRITE` lease that was granted and has not been ended is assumed to have done so."""
+        if now_ms < max(self._all_in_doubt_ms, self._in_doubt.get(granted.key, now_ms)):
+            return True
+        writes = self._by_key.get((granted.key, WRITE)) if granted.mode <= MOVE else None
+        return writes is not None and any(one.is_granted and one is not granted for one in writes.values())
+
+    def suspect_all(self, since_ms: float) -> None:
+        """Treat all keys as in doubt, because this node does not know how the leases before `since_ms` ended."""
+        self._all_in_doubt_ms = max(self._all_in_doubt_ms, since_ms + COMPLETIONS_KEPT_MS)
+
+    def _note_in_doubt(self, grant: Grant, now_ms: float) -> None:
+        until_ms = grant.ends_ms + COMPLETIONS_KEPT_MS
+        self._in_doubt[grant.key] = max(until_ms, self._in_doubt.pop(grant.key, until_ms))
+        oldest = next(iter(self._in_doubt))
+        if self._in_doubt[oldest] <= now_ms or len(self._in_doubt) > GRANTS_MAX:
+            self._all_in_doubt_ms = max(self._all_in_doubt_ms, self._in_doubt.pop(oldest))
+
+    def _rivals(self, asked: Grant) -> list[Grant]:
+        """The requests that conflict with `asked`. `WRITE` and `MOVE` requests from the same member do not conflict,
+        because that member orders them itself."""
+        found: list[Grant] = []
+        for mode in _RIVALS[asked.mode]:
+            if others := self._by_key.get((asked.key, mode)):
+                is_ordered = max(mode, asked.mode) <= MOVE
+                found += [one for one in others.values() if not (is_ordered and one.member == asked.member)]
+        moves = self._by_key.get((asked.key, MOVE)) if asked.mode == WRITE else None
+        if moves and any(one.is_granted and one.member == asked.member for one in moves.values()):
+            # This write skips the line, or it would deadlock: the line waits for its member's `MOVE`, which waits for
+            # it.
+            return [one for one in found if one.is_granted]
+        return found
+
+    def _forget_oldest(self, now_ms: float) -> None:
+        for _ in range(2):
+            oldest = next(iter(self._all.values()), None)
+            if oldest is None or now_ms < oldest.ends_ms + KEPT_MS:
+                return
+            self._take_over(oldest, now_ms)
+
+    def _take_over(self, grant: Grant, now_ms: float) -> None:
+        if grant.is_granted and grant.mode in (WRITE, TAKE):
+            self._note_in_doubt(grant, now_ms)
+        if grant.is_granted:
+            self.expired_until = max(self.expired_until, grant.until)
+        self._remove(grant)
+
+    def _remove(self, grant: Grant) -> None:
+        name, others = (grant.member, grant.number), self._by_key[grant.key, grant.mode]
+        del self._all[name], others[name]
+        if not others:
+            del self._by_key[grant.key, grant.mode]
+        if not grant.is_granted:
+            del self._refused[grant.key, grant.mode, grant.member]
+
+
+def _precedes(one: Grant, other: Grant) -> bool:
+    return one.is_granted or (one.since_ms, one.member, one.mode) < (other.since_ms, other.member, other.mode)

@@ -1,0 +1,85 @@
+"""Records *spans*: the periods in which this node accepted *lone writes*, made without contact to another member.
+
+Other members may have replaced the bucket meanwhile. The lone writes must then be copied into the replacement
+(`late_write_rules`). A span reaches the disk no later than its first write, so a crash cannot keep a write and lose its
+span.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from quorate.base.node_ports import Ports
+from quorate.dynamo.store.storage import Storage
+from quorate.metadata.view import NodeView
+from quorate.replica.late_write_rules import SPAN_MS, LoneSpan, joined, thinned
+from quorate.storage.commit_queue import no_waiter
+from quorate.storage.documents import load_whole, sealed
+
+SPANS_KEY: Final = b"lone spans"
+NEW_ACTORS_MAX: Final = 8
+"""Only this many spans get a new actor id; later ones reuse the last. Each actor lengthens the vector clocks of the
+keys that it writes."""
+
+
+class LoneSpans:
+    """Keeps the spans in memory and on disk, until their writes have been copied out of any replaced bucket."""
+
+    def __init__(self, ports: Ports, view: NodeView, storage: Storage) -> None:
+        self._clock = ports.clock
+        self._view = view
+        self._storage = storage
+        stored = load_whole(ports.engine, SPANS_KEY)
+        self._spans = [] if stored is None else msgspec.msgpack.decode(stored, type=list[LoneSpan])
+        self._taken: list[LoneSpan] = []
+        """The spans whose writes are being copied."""
+        self._open_until_ms = float("-inf")
+
+    @property
+    def exist(self) -> bool:
+        return bool(self._spans or self._taken)
+
+    def holds(self, key: bytes) -> bool:
+        """True if this key's record and hints must stay: its bucket was replaced, and they may hold lone writes."""
+        return self.exist and self._view.is_retired(key)
+
+    def note(self) -> None:
+        """Call this before each lone write. It begins a new span unless one is open. Raises `Overloaded` if no new
+        actor id is available."""
+        now_ms, wall_ms = self._clock.monotonic_ms(), self._clock.wall_ms()
+        if now_ms < self._open_until_ms:
+            return
+        if not self._storage.first_actor or len(self._spans) < NEW_ACTORS_MAX:
+            self._storage.first_actor = self._storage.epochs.mint()
+        table = self._view.bucket_epochs
+        staged = sorted({entry.staged for entry in (table.shared, *table.buckets.values()) if entry.staged is not None})
+        self._open_until_ms = ends_ms = now_ms + SPAN_MS
+        time = self._storage.hybrid_clock.tick(wall_ms)
+        span = LoneSpan(self._storage.first_actor, time, self._view.version, staged, ends_ms, wall_ms + SPAN_MS)
+        self._spans = thinned([*self._spans, span])
+        self._save()
+
+    def end_span(self) -> None:
+        """Make the next lone write begin a new span, because the ring has changed."""
+        self._open_until_ms = float("-inf")
+
+    def take(self) -> list[LoneSpan]:
+        """Return all spans, so that their writes can be copied. They stay on disk until `forget_taken`."""
+        self._storage.first_actor = 0
+        self.end_span()
+        # An earlier attempt to copy has failed. Join its last span with the new ones, so that the list stays short.
+        if self._taken and self._spans:
+            self._spans = [joined([self._taken.pop(), *self._spans])]
+        self._taken, self._spans = self._taken + self._spans, []
+        return self._taken
+
+    def forget_taken(self) -> None:
+        self._taken = []
+        self._save()
+
+    def _save(self) -> None:
+        spans = self._taken + self._spans
+        self._storage.commits.put_meta(SPANS_KEY, sealed(msgspec.msgpack.encode(spans)) if spans else None)
+        self._storage.commits.wait(False, no_waiter, None)

@@ -1,0 +1,524 @@
+"""Builds the new record for a put, a retry, or a write of a collection's *elements*, on the coordinator.
+
+This extends `dynamo.store.new_versions`. A put with a context leaves the elements that the context does not cover,
+even under last-write-wins. A *second round* repeats a put to replace versions that replicas report
+(`values.plain.second_round`). A write *ends* another by listing its id, which hides its retries
+(`values.versions.attempts`). A record's *marker* is the oldest actor that this node may reuse for the key
+(`dynamo.versions.actor`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import key_hash
+from quorate.dynamo.requests import PutResult
+from quorate.dynamo.store.new_versions import COUNTER_MAX, Coordinated, NewVersions, limit_siblings
+from quorate.dynamo.store.records import Previous
+from quorate.dynamo.versions.actor import member_of, remembers, unobstructed, vouches
+from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT, winner
+from quorate.dynamo.versions.record import (
+    TOMBSTONE,
+    Actor,
+    Context,
+    Dot,
+    Record,
+    Sibling,
+    VersionVector,
+    decode_record,
+    encode_record,
+)
+from quorate.dynamo.versions.version_vectors import covers, descends, end_of_block
+from quorate.metadata.view import NodeView
+from quorate.net.messages import NO_PREVIOUS
+from quorate.values.collections.partial_records import RecordWrite
+from quorate.values.crdt.sums import (
+    context_resets_in,
+    lacks_totals,
+    misses_register_write,
+    outgrows_log,
+    with_observed_resets,
+)
+from quorate.values.elements.changes import EXCHANGE, PATCH, Change
+from quorate.values.elements.elements import has_names
+from quorate.values.elements.merge import before_each, unseen_elements
+from quorate.values.expiry.kept_expiry import KeptExpiry, expiry_to_keep
+from quorate.values.expiry.late_extensions import spared_strings, with_room
+from quorate.values.expiry.strings import as_blind, resolve_expiry
+from quorate.values.pages.page_set import PageSet
+from quorate.values.plain.conditional_writes import can_follow
+from quorate.values.plain.operations import ENDED, done_before, stands_alone
+from quorate.values.plain.unread import (
+    context_after_put,
+    context_with_room,
+    strings_before,
+    with_unread,
+    without_strings,
+)
+from quorate.values.requests import PutRequest
+from quorate.values.versions.algebra import resolve_last_write_wins, sync, update
+from quorate.values.versions.attempts import (
+    has_ended,
+    is_later_attempt,
+    latest_of,
+    lists_as_ended,
+    name_of_dot,
+    name_of_operation,
+    name_of_put,
+    with_needed_retries,
+    with_puts_read,
+)
+from quorate.values.versions.contexts import (
+    client_context,
+    context_of,
+    join_contexts,
+    operations_of,
+    with_all_attempts,
+    without_unseen_rounds,
+)
+from quorate.values.versions.losers import is_loser, without_losers
+from quorate.values.versions.retention import time_of_retry
+from quorate.values.versions.write_rules import HEALTHY, Rules
+
+FirstRound = tuple[bytes, Context, Record | None]
+"""What a second round needs from the first: the encoded record that was sent, a context covering the versions that
+replicas reported, and a record that removes any large collections among those
+(`values.collections.conflicts.reset_of`)."""
+
+_NO_TOTALS: Final = (
+    "the context cannot carry all counters of this key, and this node holds another version of them, so increments "
+    "could count twice; read the key again, or subtract what you have read with HINCRBY or ZINCRBY"
+)
+_CONVERTED: Final = (
+    "since this context was read, the key has changed, and so has its bucket's conflicts or its stored form, so "
+    "increments could count twice; read the key again"
+)
+_NO_LOG: Final = "this HyperLogLog has grown too much since the read to remove only what was read; read the key again"
+_ENDED_MEANWHILE: Final = "another client may have changed, replaced or deleted its value in the meantime"
+_TAKEN: Final = "another client has taken or changed its value in the meantime"
+
+
+class Redo:
+    """A put that must be written again in its second round. It removes only the elements that the clock in `keeps`
+    covers, or all elements if `keeps` is None."""
+
+    def __init__(self, own: Sibling, seen: Context, keeps: VersionVector | None) -> None:
+        self.own = own
+        self.seen = seen
+        self.keeps = keeps
+
+
+def _result_beside_others(
+    old: Record | None, new: Record, actor: Actor, replaced: VersionVector, name: int, since: int
+) -> PutResult:
+    """The result of a put that leaves other siblings or elements. Raises `CallerError` for too many siblings."""
+    limit_siblings(old, new)
+    own = next(sibling for sibling in new.siblings if sibling.actor == actor)
+    return PutResult(context_after_put(new, replaced, own, name, since), len(new.siblings))
+
+
+def _is_one_value(record: Record) -> bool:
+    return len(record.siblings) == 1 and not record.siblings[0].ended and not record.elements
+
+
+def _spares_strings(change: Change) -> bool:
+    return change.action == PATCH or (change.action == EXCHANGE and bool(change.name))
+
+
+def result_of_retry(record: Record, seen: Context | None, done: Sibling | None, name: int) -> PutResult:
+    """The result of a put that an earlier attempt has applied. `done` is its sibling, or None if that was replaced."""
+    clock, since = ({}, 0) if seen is None else (seen.clock, seen.since)
+    return PutResult(context_after_put(record, clock, done, name, since), len(without_losers(record.siblings)))
+
+
+def _ended_before(record: Record, marker: int, request: PutRequest, name: int) -> Coordinated:
+    """The outcome of a request whose write was already applied and then replaced. Raises `CallerError` unless the
+    request is flagged as a retry."""
+    if not request.repeated:
+        raise CallerError(ENDED)
+    seen = None if request.context is None else without_unseen_rounds(record, request.context)
+    return result_of_retry(record, seen, None, name), encode_record(record), marker, NO_PREVIOUS, False
+
+
+def _is_named(own: Sibling, here: Record, told: Context) -> bool:
+    """True if a later write has read and replaced the put `own`. That write lists a hash of the put's dot or id. `here`
+    is the local record, and `told` is what the replicas reported."""
+    names = (name_of_dot(own.actor, own.counter), name_of_operation(own.operation))
+    return any(name in told.ended or lists_as_ended(here, name) for name in names)
+
+
+def _has_lost(here: Record, new: Record, told: Context, last_write_wins: bool) -> bool:
+    """True if the put is missing from the local record `here` only because another value had a later timestamp.
+
+    `new` is `here` without the values that the put must replace, and `told` is what the replicas reported.
+    """
+    if all(map(is_loser, new.siblings)):
+        return last_write_wins and bool(here.siblings) and told.time < context_of(here).time
+    operations = [one.operation for one in new.siblings if one.operation]
+    return any(one in told.ended or name_of_operation(one) in told.ended for one in operations)
+
+
+def _without_old_retries(new: Record, dot: Dot, now_ms: int, rules: Rules) -> Record:
+    """`new`, without the ids of old retries in the `ended` list of its sibling `dot` (`values.versions.retention`)."""
+    siblings = [with_needed_retries(one, now_ms, rules) if one.dot == dot else one for one in new.siblings]
+    return Record(new.clock, siblings, new.elements)
+
+
+def _with_elements(
+    old: Record | None,
+    new: Record,
+    context: Context,
+    keeps_elements: VersionVector | None,
+    since: int,
+    unread: list[Sibling],
+    event: tuple[Actor, int, int],
+    rules: Rules,
+) -> Record:
+    """The put's record `new`, plus the elements and expired strings of `old` that stay. It also records how much of
+    each counter the put removes (`values.crdt.sums`)."""
+    actor, time, now_ms = event
+    dot, before = (actor, new.clock[actor]), () if old is None else old.elements
+    if old is not None and keeps_elements is not None:
+        new = Record(new.clock, new.siblings, unseen_elements(before, keeps_elements))
+    if old is not None and since:
+        new = with_unread(new, old, since, unread, dot, now_ms, rules)
+    if before or context.marks:
+        return Record(new.clock, new.siblings, with_observed_resets(before, new.elements, context.marks, dot, time))
+    return new
+
+
+def _has_replaced_all(here: Record, told: Context) -> bool:
+    """True if the local record `here` holds at most one write, and covers all versions that the replicas reported in
+    `told`."""
+    return len(without_losers(here.siblings)) <= 1 and not has_names(here.elements) and descends(here.clock, told.clock)
+
+
+def _with_origin(made: Coordinated, kept: KeptExpiry) -> Coordinated:
+    """Link the new value in `made` to the write whose TTL it keeps (`values.versions.expiry_origins`)."""
+    record = decode_record(made[1])
+    new = winner(record.siblings)
+    siblings = [one.with_origin(kept.origin, kept.stamp or ()) if one is new else one for one in record.siblings]
+    return made[0], encode_record(Record(record.clock, siblings, record.elements)), made[2], made[3], made[4]
+
+
+def _as_later_round(made: Coordinated) -> Coordinated:
+    """Mark the new sibling in `made` as a second round, by adding 1 to its counter. Each put reserves spare counters
+    for this (`version_vectors.BLOCK`)."""
+    result, record = made[0], decode_record(made[1])
+    new = winner(record.siblings)
+    if not new.operation or is_later_attempt(new):
+        return made
+    siblings = [replace(one, counter=new.counter + 1) if one is new else one for one in record.siblings]
+    dot, seen = {new.actor: new.counter + 1}, result.context
+    if covers(seen.clock, new.actor, new.counter):
+        result = replace(result, context=replace(seen, clock=seen.clock | dot))
+    return result, encode_record(Record(record.clock | dot, siblings, record.elements)), made[2], made[3], made[4]
+
+
+class NodeVersions(NewVersions):
+    view: NodeView
+    """Set by `NodeStorage`, which creates this object."""
+
+    def coordinate(  # type: ignore[override]
+        self,
+        key: bytes,
+        found: Previous,
+        request: PutRequest,
+        ttl_ms: int,
+        last_write_wins: bool,
+        rules: Rules = HEALTHY,
+    ) -> Coordinated:
+        """Apply `request` to the record that was `found`, without storing anything. `ttl_ms` is the bucket's TTL.
+
+        Raises `Overloaded` if no new actor is available. Raises `CallerError` for another key's context, another
+        write's operation id, or too many siblings or expired values.
+        """
+        record, marker, _ = found
+        seen, operation, delete = request.context, request.operation, request.delete
+        name = key_hash(key)
+        if seen is not None and seen.key_hash != name and seen.key_hash:
+            raise CallerError(FOREIGN_CONTEXT)
+        replaces_all = seen is None or last_write_wins
+        if operation and record is not None:
+            done = done_before(record, request)
+            if has_ended(record, operation):
+                return _ended_before(record, marker, request, name)
+            if done is not None and (stands_alone(done, record) or not replaces_all):
+                return self._done_again(record, marker, done, request, name, replaces_all)
+        keeps_elements = None
+        if seen is not None:
+            if seen.unread and record is not None:
+                seen = context_with_room(seen, record, len(request.value), self._clock.wall_ms(), rules)
+            seen = self._checked(record, without_unseen_rounds(record, seen), last_write_wins)
+            if last_write_wins and record is not None and record.elements:
+                keeps_elements = seen.clock
+            if request.keeps_expiry and (kept := self._expiry_to_keep(record, seen)).origin:
+                is_own = kept.expiry_ms >= 0
+                expiry_ms = kept.expiry_ms if is_own else self._clock.wall_ms() + ttl_ms if ttl_ms else 0
+                kind = kept.kind(expiry_ms, is_own, False)
+                made = self._add(found, name, seen, replaces_all, request, kind, expiry_ms, keeps_elements, rules)
+                return _with_origin(made, kept)
+        kind, expiry_ms = self._kind_and_expiry(key, request, ttl_ms, replaces_all)
+        is_usual = seen is None and not (delete or request.repeated) and rules is HEALTHY
+        if is_usual and record is not None and _is_one_value(record):
+            return self._overwrite(record, marker, found[2], name, request, kind, expiry_ms)
+        return self._add(found, name, seen, replaces_all, request, kind, expiry_ms, keeps_elements, rules)
+
+    def _overwrite(
+        self, old: Record, marker: int, digest: int, name: int, request: PutRequest, kind: int, expiry_ms: int
+    ) -> Coordinated:
+        """The fast path of `_add`, with the same result: a put without a context replaces a single value."""
+        clock, is_own = old.clock.copy(), vouches(marker, self._epochs.floor, self._member)
+        actor, known, operation = marker, clock.get(marker, 0), request.operation
+        if not is_own or known > COUNTER_MAX:
+            actor, marker = self._actor_of_put(old, marker if is_own else 0, None)
+            known = clock.get(actor, 0)
+        time = self._hybrid_clock.tick(self._clock.wall_ms(), old.siblings[0].time)
+        counter = clock[actor] = end_of_block(known) + 1
+        write = Sibling(actor, counter, time, request.value, request.content_type, kind, expiry_ms, operation)
+        shown = (actor,) if len(clock) > 1 else None
+        seen = Context(clock, time, name, (), (), shown, (operation,) if operation else ())
+        return PutResult(seen, 1), encode_record(Record(clock, [write])), marker, digest, True
+
+    def _kind_and_expiry(self, key: bytes, request: PutRequest, ttl_ms: int, replaces_all: bool) -> tuple[int, int]:
+        if request.delete:
+            # While the bucket's `conflicts` is changing, a delete with a context must not win over concurrent values.
+            # So `_add` gives it an early timestamp, and `expiry_ms` keeps the current time
+            # (`values.conversion_rules`).
+            is_backdated = not replaces_all and self.view.bucket_of(key).converting
+            return TOMBSTONE, self._clock.wall_ms() if is_backdated else 0
+        now_ms = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0
+        kind, expiry_ms = resolve_expiry(request, ttl_ms, now_ms)
+        return as_blind(kind) if request.context is None else kind, expiry_ms
+
+    def _expiry_to_keep(self, record: Record | None, seen: Context) -> KeptExpiry:
+        """The expiry that a KEEPTTL put inherits from `record`. Empty if `record` lacks writes that the context `seen`
+        covers; the put then uses the expiry in its request."""
+        if record is None or not descends(record.clock, seen.clock):
+            return KeptExpiry()
+        return expiry_to_keep(record, self._clock.wall_ms())
+
+    def _checked(self, record: Record | None, seen: Context, last_write_wins: bool) -> Context:
+        """Add the puts that the client has read to its context `seen`, so that later attempts at them are ignored.
+        Raises `CallerError` if a put with this context could make increments count twice."""
+        if seen.marks or (record is not None and record.elements):
+            if lacks_totals(record, seen):
+                raise CallerError(_NO_TOTALS)
+            if record is not None and misses_register_write(record, seen):
+                raise CallerError(_CONVERTED)
+            if record is not None and outgrows_log(record, seen):
+                raise CallerError(_NO_LOG)
+        return with_puts_read(record, seen, self._clock.wall_ms(), last_write_wins)
+
+    def _done_again(
+        self, record: Record, marker: int, done: Sibling, request: PutRequest, name: int, replaces_all: bool
+    ) -> Coordinated:
+        """Answer a retry whose value this replica already holds, as the sibling `done`.
+
+        Earlier attempts may still arrive with other dots. So `done` gets its own operation id added to `ended`. Any
+        write that replaces `done` inherits that list, and so hides those attempts too.
+        """
+        operation = request.operation
+        seen = None if request.context is None else without_unseen_rounds(record, request.context)
+        if request.repeated and operation not in done.ended:
+            named = replace(done, ended=latest_of((*self._timed(done.ended), operation)))
+            event, marker = self._gone_on(named, marker, context_of(record).time, record.clock)
+            record = sync(record, Record({done.actor: done.counter, event.actor: event.counter}, [event]))
+            done = event
+        if seen is None and not record.elements:
+            result = PutResult(client_context(record, name), len(without_losers(record.siblings)))
+        else:
+            result = result_of_retry(record, seen, done, name)
+        return result, encode_record(record), marker, NO_PREVIOUS, replaces_all
+
+    def _add(
+        self,
+        found: Previous,
+        name: int,
+        seen: Context | None,
+        replaces_all: bool,
+        request: PutRequest,
+        kind: int,
+        expiry_ms: int,
+        keeps_elements: VersionVector | None,
+        rules: Rules = HEALTHY,
+    ) -> Coordinated:
+        """Add a sibling to the record that was `found`, for a writer with the context `seen`. `name` is the key's hash.
+
+        With `keeps_elements`, the put replaces all siblings, but only the elements that this clock covers.
+        """
+        record, marker, previous_digest = found
+        value, operation, repeated = b"" if kind == TOMBSTONE else request.value, request.operation, request.repeated
+        context = here = context_of(record)
+        vouched = record is not None and vouches(marker, self._epochs.floor, self._member)
+        since = 0 if seen is None else seen.since
+        if seen is not None:
+            seen = seen if record is None else with_all_attempts(record, seen)
+            if not descends(here.clock, seen.clock):
+                previous_digest = NO_PREVIOUS
+                vouched = vouched and remembers(marker, here.clock, seen.clock)
+            context = join_contexts(here, seen) if replaces_all else seen
+        replaced = context.clock if keeps_elements is None else keeps_elements
+        now_ms, unread = self._clock.wall_ms(), []
+        if since and record is not None and not replaces_all:
+            unread = with_room(strings_before(record, since), record, len(value), now_ms, rules)
+        free = before_each(unread, replaced) if unread else replaced
+        actor, marker = self._actor_of_put(
+            record, marker if vouched else 0, None if replaces_all and keeps_elements is None else free
+        )
+        time = self._hybrid_clock.tick(now_ms, here.time if context is here else max(here.time, context.time))
+        if kind == TOMBSTONE and expiry_ms and not replaces_all:
+            time = min(context.time + 1, time)
+        read = record if record is None or not unread else without_strings(record, unread)
+        context = replace(context, ended=self._timed(context.ended)) if repeated and operation else context
+        new = update(read, context, actor, time, value, request.content_type, kind, expiry_ms, operation, repeated)
+        if rules is not HEALTHY:
+            new = _without_old_retries(new, (actor, new.clock[actor]), now_ms, rules)
+        if since or context.marks or (record is not None and record.elements):
+            new = _with_elements(record, new, context, keeps_elements, since, unread, (actor, time, now_ms), rules)
+        if len(new.siblings) == 1 and not new.elements:
+            return PutResult(client_context(new, name), 1), encode_record(new), marker, previous_digest, replaces_all
+        result = _result_beside_others(record, new, actor, replaced, name, since)
+        return result, encode_record(new), marker, previous_digest, replaces_all
+
+    def _timed(self, ended: tuple[int, ...]) -> tuple[int, ...]:
+        """`ended` plus an entry with the current time. Later writes use it to decide when the ids of retries can be
+        dropped (`values.versions.retention`)."""
+        return (*ended, time_of_retry(self._clock.wall_ms()))
+
+    def second_round(
+        self, key: bytes, found: Previous, body: bytes, told: Context, last_write_wins: bool
+    ) -> Coordinated | Redo:
+        """Build the second round of the put that sent `body`. `told` covers the versions that replicas reported.
+
+        Raises `CallerError` if another write has replaced an attempt at this put, so that its outcome is unknown.
+        """
+        record, marker, _ = found
+        sent = decode_record(body)
+        own, name = sent.siblings[0], key_hash(key)
+        here, kept = sent if record is None else record, unseen_elements(sent.elements, {})
+        if own.operation in told.ended or lists_as_ended(here, own.operation):
+            raise CallerError(_ENDED_MEANWHILE)
+        seen = join_contexts(context_of(sent, name), told)
+        if record is None or not remembers(marker, record.clock, seen.clock):
+            marker = 0
+        event = next((sibling for sibling in here.siblings if sibling.dot == own.dot), None)
+        is_taken = False
+        if own.operation or own.kind != TOMBSTONE:
+            own = replace(own, operation=name_of_put(own))
+            is_taken = _is_named(own, here, told)
+        if is_taken and event is not None:
+            raise CallerError(_TAKEN)
+        if event is not None:
+            elements, resets = sent.elements, told.marks
+            # Give the put a later timestamp if a reported version could beat it. While the bucket's `conflicts` is
+            # changing, always do so (`values.conversion_rules`).
+            may_lose = event.time <= told.time or self.view.bucket_of(key).converting
+            if may_lose or not set(told.ended).issubset(event.ended) or resets:
+                event = replace(event, operation=own.operation, ended=latest_of(event.ended + told.ended))
+                after = max(event.time, told.time, context_of(here).time)
+                event, marker = self._gone_on(event, marker, after, here.clock)
+                seen = replace(seen, clock={**seen.clock, event.actor: event.counter}, time=event.time)
+                elements = with_observed_resets(elements, kept, resets, event.dot, event.time) if resets else elements
+            new = sync(here, Record({**seen.clock, event.actor: event.counter}, [event], elements))
+        else:
+            # Another write has replaced the put on this node. Still remove the reported versions. If they are later
+            # than that write, write the put again.
+            new = sync(here, Record(seen.clock, [], sent.elements))
+            # If the put only lost by timestamp, writing it again must keep the elements written since.
+            has_lost = _has_lost(here, new, told, last_write_wins)
+            if has_lost or context_of(here).time <= told.time or not (new.siblings or new.elements):
+                if not is_taken:
+                    return Redo(own, seen, before_each(kept, seen.clock) if kept or has_lost else None)
+                if not _has_replaced_all(here, told):
+                    raise CallerError(_TAKEN)
+                # Nothing is left to do: the write that read and ended this put has also replaced the reported versions.
+                new = here
+        if last_write_wins:
+            new = resolve_last_write_wins(new, True)
+        operations = operations_of([one for one in new.siblings if one.operation == own.operation])
+        clock, resets = before_each(kept, seen.clock), context_resets_in(new.elements)
+        seen = Context(clock, seen.time, seen.key_hash, seen.ended, resets, (own.actor,), operations)
+        return PutResult(seen, len(without_losers(new.siblings))), encode_record(new), marker, NO_PREVIOUS, False
+
+    def redo(self, key: bytes, found: Previous, redo: Redo) -> Coordinated:
+        own = redo.own
+        put = PutRequest(b"", b"", own.value, own.content_type, operation=own.operation)
+        made = _as_later_round(
+            self._add(found, key_hash(key), redo.seen, True, put, own.kind, own.expiry_ms, redo.keeps)
+        )
+        return made[0], made[1], made[2], NO_PREVIOUS, False
+
+    def _gone_on(self, event: Sibling, marker: int, after: int, known: VersionVector) -> tuple[Sibling, int]:
+        """Copy the sibling `event` with a new dot and a time later than `after`. Also returns the record's new marker.
+
+        Each put reserves spare counters for its actor. The copy takes the next one if this node is sure that it is
+        unused, and otherwise gets a new actor. `known` is the record's clock.
+        """
+        actor, counter = event.actor, event.counter + 1
+        vouched = vouches(marker, self._epochs.floor, self._member)
+        own = member_of(actor) == self._member
+        used = end_of_block(event.counter) < counter or known.get(actor, 0) >= counter
+        if not (vouched and own) or marker > actor or used:
+            # A first attempt would have counter 1. Counter 2 shows that this sibling is a later attempt at the same
+            # put.
+            actor, counter = self._epochs.mint(), 2
+            if not vouched:
+                marker = actor
+        time = self._hybrid_clock.tick(self._clock.wall_ms(), after)
+        return replace(event, actor=actor, counter=counter, time=time), marker
+
+    def change_elements(
+        self,
+        found: Previous,
+        requests: Sequence[tuple[Change, ...]],
+        rules: Rules,
+        paging: tuple[PageSet, int],
+        size_bytes: int = -1,
+        early_time: int = 0,
+    ) -> tuple[RecordWrite, int]:
+        """Begin one write that applies `requests` to the record that was `found`. Also returns the record's marker.
+
+        `paging` is the key's pages and their fanout, and `size_bytes` the size of the stored record (-1: unknown). For
+        `early_time`, see `time_of_event`. Raises `Overloaded` if no new actor is available, and `StorageError`.
+        """
+        record, marker, _ = found
+        changes = [change for changes in requests for change in changes]
+        incremental = paging[0].incremental
+        minted = incremental.minted if incremental is not None and incremental.builds_on(record) else 0
+        actor, marker = self.actor_of(record, marker, minted)
+        now_ms = self._clock.wall_ms()
+        if record is not None and record.siblings and any(map(_spares_strings, changes)):
+            # An expired string stays in the record here, so do not reuse its actor: a sibling must be its actor's
+            # latest write.
+            spared = [one.actor for one in spared_strings(record, now_ms, rules)]
+            if actor in spared:
+                seen = {other: counter for other, counter in record.clock.items() if other not in spared}
+                actor = unobstructed(marker, record, seen) or self._epochs.mint()
+        time = self.time_of_event(record, now_ms, early_time)
+        return RecordWrite(paging[0], record, changes, (actor, time, now_ms), rules, paging[1], size_bytes), marker
+
+    def time_of_event(self, record: Record | None, now_ms: int, early_time: int) -> int:
+        """The HLC time for a write of elements: normally now. A conditional write proposes an `early_time`
+        (`values.plain.conditional_writes`), which is used if it is after the record's last write and any past
+        expiry."""
+        if early_time and can_follow(record, early_time, now_ms):
+            return early_time
+        return self._hybrid_clock.tick(now_ms, context_of(record).time)
+
+    def time_after(self, time: int) -> int:
+        """A new HLC time that is later than `time`."""
+        return self._hybrid_clock.tick(self._clock.wall_ms(), time)
+
+    def actor_of(self, record: Record | None, marker: int, minted: Actor = 0) -> tuple[Actor, int]:
+        """The actor for a write of elements, and the record's new marker. `minted` is a new actor that an earlier
+        attempt at this write created, or 0. It is reused if possible."""
+        if record is None or not vouches(marker, self._epochs.floor, self._member):
+            marker = minted if vouches(minted, self._epochs.floor, self._member) else self._epochs.mint()
+        elif record.clock.get(marker, 0) > COUNTER_MAX:
+            return self._epochs.mint(), marker
+        return marker, marker

@@ -1,0 +1,56 @@
+"""Computes a replica's replies to puts that conflict with large collections, in steps
+(`values.collections.conflicts`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.base.errors import StorageError
+from quorate.base.limits import CONFLICT_SCANS_MAX
+from quorate.base.node_ports import Ports
+from quorate.net.messages import Status
+from quorate.net.waits import pause, run
+from quorate.replica.pages.store import CONFLICT, PageStore
+from quorate.values.collections.conflicts import PagedConflict, telling, told_by_trees
+from quorate.values.pages.layout import roots_of
+from quorate.values.plain.second_round import Told
+
+_HOLDERS: Final = range(CONFLICT, CONFLICT - CONFLICT_SCANS_MAX, -1)
+
+
+class ConflictReplies:
+    """Computes conflict replies. Each may scan a whole collection, so at most `CONFLICT_SCANS_MAX` run at once."""
+
+    def __init__(self, ports: Ports, store: PageStore) -> None:
+        self._ports = ports
+        self._store = store
+        self._free = list(_HOLDERS)
+
+    def tell(self, conflict: PagedConflict, reply: Callable[[Told | Status], None]) -> None:
+        """Reply with what conflicts with the put. If that fails, reply with an error, which does not count towards
+        W."""
+        if (found := told_by_trees(conflict)) is not None:
+            reply(found)
+        elif self._free:
+            run(self._told(conflict, self._free.pop()), reply)
+        else:
+            reply(Status.OVERLOADED)
+
+    async def _told(self, conflict: PagedConflict, holder: int) -> Told | Status:
+        store, key = self._store, conflict.key
+        steps = telling(store.of(key), conflict)
+        store.hold(key, holder, roots_of(conflict.merged.elements))
+        found: Told | Status
+        try:
+            while True:
+                next(steps)
+                await pause(self._ports, 0)
+        except StopIteration as end:
+            found = end.value
+        except StorageError as error:
+            store.restore(error)
+            found = Status.FENCED
+        store.hold(key, holder, [])
+        self._free.append(holder)
+        return found

@@ -1,0 +1,157 @@
+"""Holds each busy key's log of changed pages (`values.pages.page_log`). Every entry is both in memory and on disk.
+
+In each *round*, `node.upkeep.page_collector` stores in full the logged pages that are still in use (`needed`).
+Invariants: a key's entries are removed newest first, and only while none of its pages is `needed`, so after a crash
+every patch still has the page that it applies to. And a logged page that a stored page refers to is always `needed`.
+After a restart, all logged pages count as `needed`.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator
+from functools import partial
+from operator import attrgetter
+from typing import Final
+
+from quorate.base.limits import PAGE_LOGS_BYTES_MAX, PAGED_KEYS_NOTED_MAX
+from quorate.base.ports import Engine, Pin, Space
+from quorate.storage.commit_queue import CommitQueue
+from quorate.values.pages.page_log import LOGS, LOGS_END, Find, PageLog, entry_key, ids_in, split_entry_key
+from quorate.values.pages.page_set import ID_BYTES, PAGES, page_key
+
+_ENTRY_BYTES: Final = 150
+_PAGE_BYTES: Final = 110
+"""Python's memory overhead for one log entry (`_ENTRY_BYTES`), and for each page in it."""
+_BUSY_WRITES: Final = 4
+"""A key's page changes are logged once it has had this many writes in one round. With fewer, a log would save
+little."""
+_OWN_BYTES_MAX: Final = PAGE_LOGS_BYTES_MAX // 4 * 3
+"""The share of the logs' memory for this node's own writes. The rest is for peers' entries, which save more work."""
+_number: Final = attrgetter("number")
+
+
+def _weight(entry: bytes) -> int:
+    return _ENTRY_BYTES + len(entry) + entry[0] * _PAGE_BYTES
+
+
+class PageLogs:
+    """Holds the logs, within a bound on their memory, and decides which keys are logged."""
+
+    def __init__(self, commits: CommitQueue) -> None:
+        self._commits = commits
+        self.by_key: dict[bytes, PageLog] = {}
+        self.number = 0
+        """The number of the next entry. It is 0 until the stored entries are loaded."""
+        self.size_bytes = 0
+        self._writes: dict[bytes, int] = {}
+        """For each storage key, how many writes this node has coordinated in the current round."""
+
+    def load(self, engine: Engine) -> None:
+        """Read all stored entries. Raises `StorageError`."""
+        last = 0
+        for stored_key, entry in engine.scan(Space.DATA, LOGS, LOGS_END):
+            key, number = split_entry_key(stored_key)
+            self._index(key, number, entry, ids_in(entry))
+            last = max(last, number)
+        for log in self.by_key.values():
+            log.needed = dict.fromkeys(log.pages)
+        self.number = last + 1
+
+    def wants(self, key: bytes) -> bool:
+        """Count a write that this node coordinates. Returns True if it should be logged."""
+        writes = self._writes.get(key, 0)
+        if writes or len(self._writes) < PAGED_KEYS_NOTED_MAX:
+            self._writes[key] = writes + 1
+        return writes >= _BUSY_WRITES and self.number > 0 and self.size_bytes < _OWN_BYTES_MAX
+
+    def begin_round(self) -> None:
+        self._writes = {key: _BUSY_WRITES for key, writes in self._writes.items() if writes >= 2 * _BUSY_WRITES}
+
+    def has_room(self) -> bool:
+        return self.number > 0 and self.size_bytes < PAGE_LOGS_BYTES_MAX
+
+    def append(self, key: bytes, entry: bytes, ids: list[bytes]) -> None:
+        self._commits.queue(entry_key(key, self.number), entry)
+        self._index(key, self.number, entry, ids)
+        self.number += 1
+
+    def _index(self, key: bytes, number: int, entry: bytes, ids: list[bytes]) -> None:
+        log = self.by_key.get(key)
+        if log is None:
+            log = self.by_key[key] = PageLog()
+        log.add(number, entry, ids)
+        self.size_bytes += _weight(entry)
+
+    def has(self, key: bytes, page: bytes) -> bool:
+        log = self.by_key.get(key)
+        return log is not None and page in log.pages
+
+    def use(self, key: bytes, root: bytes) -> None:
+        log = self.by_key.get(key)
+        if log is not None:
+            log.use(root)
+
+    def need(self, key: bytes, roots: Iterable[bytes]) -> None:
+        """Like `PageLog.use`, but also for `roots` whose entries are not sealed yet."""
+        log = self.by_key.get(key)
+        if log is not None:
+            for root in roots:
+                if root in log.pages:
+                    log.needed[root] = None
+
+    def seal(self, key: bytes, roots: Iterable[bytes]) -> None:
+        """Mark the key's current entries for removal. Pages under `roots`, and any used from now on, will be stored
+        first."""
+        self.by_key[key].sealed = self.number
+        self.need(key, roots)
+
+    def has_older(self, key: bytes, number: int) -> bool:
+        log = self.by_key.get(key)
+        return log is not None and log.entries[0].number < number
+
+    def remove_sealed(self, key: bytes, count: int) -> None:
+        """Remove up to `count` of the entries that `seal` has marked, newest first."""
+        log = self.by_key[key]
+        assert not log.needed, "the pages that are needed were stored first"
+        end = bisect_left(log.entries, log.sealed, key=_number)
+        begin = max(0, end - count)
+        for entry in reversed(log.entries[begin:end]):
+            for page in ids_in(entry.encoded):
+                if log.pages.get(page) is entry:
+                    del log.pages[page]
+            self._commits.queue(entry_key(key, entry.number), None)
+            self.size_bytes -= _weight(entry.encoded)
+        del log.entries[begin:end]
+        if not log.entries:
+            del self.by_key[key]
+
+
+class LoggedPin:
+    """A `Pin` (snapshot) of the engine that also shows logged pages, but only to a scan of exactly their key."""
+
+    def __init__(self, pin: Pin, logs: PageLogs, cached: Find) -> None:
+        """`pin` must have just been taken, with no writes queued."""
+        self._pin = pin
+        self._cached = cached
+        self._logs: dict[bytes, PageLog] = {}
+        """A copy of each key's log, by the prefix of that key's pages."""
+        for key, log in logs.by_key.items():
+            own = self._logs[page_key(key)] = PageLog()
+            own.pages = log.pages.copy()
+
+    def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        prefix, page = start[:-ID_BYTES], start[-ID_BYTES:]
+        log = self._logs.get(prefix) if start.startswith(PAGES) and end == start + b"\0" else None
+        if log is not None and page in log.pages:
+            encoded = self._cached(page) or log.built(page, partial(self._stored, prefix), self._cached)
+            if encoded is not None:
+                return iter([(start, encoded)])
+        return self._pin.scan(start, end)
+
+    def _stored(self, prefix: bytes, page: bytes) -> bytes | None:
+        return dict(self._pin.scan(prefix + page, prefix + page + b"\0")).get(prefix + page)
+
+    def close(self) -> None:
+        self._logs = {}
+        self._pin.close()

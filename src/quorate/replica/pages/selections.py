@@ -1,0 +1,117 @@
+"""Builds *selections*: filtered copies of a large collection's page tree (`values.pages.selections`).
+
+It works in short steps, and caches each key's latest selections. No record refers to their pages, so
+`node.upkeep.page_collector` removes them once they are unused.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Final
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.base.limits import CHANGES_WAITING_MAX, PAGE_FETCHES_MAX
+from quorate.base.node_ports import Ports
+from quorate.net.waits import pause, run
+from quorate.replica.pages.store import SELECTING, PageStore
+from quorate.storage.element_types import Element
+from quorate.values.pages.layout import paged_in, roots_of
+from quorate.values.pages.long_edits import LongEdit
+from quorate.values.pages.page_set import PageSet, Selected
+from quorate.values.pages.selections import LongSelection, selecting
+
+_KEPT_PER_KEY: Final = 4
+_BUSY: Final = Failure("overloaded", "too many requests wait for a pass over a large collection", [], 100)
+_BROKEN: Final = Failure("unavailable", "an internal error has ended the request; the log has more")
+
+_Reply = Callable[[Failure | None], None]
+
+
+class Selector:
+    """Runs one selection at a time for each key, and queues the others."""
+
+    def __init__(
+        self, ports: Ports, store: PageStore, fetch: Callable[[PageSet, Sequence[bytes]], Awaitable[Failure | None]]
+    ) -> None:
+        """`fetch` adds missing pages from other nodes to a `PageSet`."""
+        self._ports = ports
+        self._store = store
+        self._fetch = fetch
+        self._waiting: dict[bytes, deque[tuple[LongSelection, _Reply]]] = {}
+        """The queue of each storage key. Its first request is running, and the others can usually reuse the result."""
+
+    def select(self, wanted: LongSelection, reply: _Reply) -> None:
+        """Make the selection, add it to `wanted.pages`, and call `reply` with None or a failure."""
+        key = wanted.pages.key
+        waiting = self._waiting.get(key)
+        if waiting is not None and len(waiting) < CHANGES_WAITING_MAX:
+            waiting.append((wanted, reply))
+        elif waiting is None and len(self._waiting) < PAGE_FETCHES_MAX:
+            self._waiting[key] = deque([(wanted, reply)])
+            self._begin(key)
+        else:
+            reply(_BUSY)
+
+    def _begin(self, key: bytes) -> None:
+        wanted, reply = self._waiting[key][0]
+
+        def end(failure: Failure | None) -> None:
+            self._store.hold(key, SELECTING, [])
+            self._waiting[key].popleft()
+            if self._waiting[key]:
+                self._begin(key)
+            else:
+                del self._waiting[key]
+            reply(failure)
+
+        async def guarded() -> Failure | None:
+            await pause(self._ports, 0)
+            try:
+                return await self._select(wanted)
+            except StorageError as error:
+                return Failure("unavailable", f"this node's disk failed: {error}")
+            except Exception:  # A bug must not hold up the other requests.
+                end(_BROKEN)
+                raise
+
+        run(guarded(), end)
+
+    async def _select(self, wanted: LongSelection) -> Failure | None:
+        store, key, name = self._store, wanted.pages.key, (wanted.top.name, wanted.selection)
+        earlier = store.selections(key).get(name)
+        made = earlier if earlier is not None and earlier[0] == wanted.top else await self._made(wanted, earlier)
+        if isinstance(made, Failure) and earlier is not None:  # Updating the cached selection failed: start afresh.
+            made = await self._made(wanted, None)
+        if isinstance(made, Failure):
+            return made
+        others = [pair for pair in store.selections(key).items() if pair[0] != name]
+        kept = dict([*others[1 - _KEPT_PER_KEY :], (name, made)])
+        store.keep_selections(key, kept, self._stored_roots(key, [top for pair in kept.values() for top in pair]))
+        assert wanted.pages.selections is not None, "its operation can wait"
+        wanted.pages.selections[name] = made
+        return None
+
+    async def _made(self, wanted: LongSelection, earlier: Selected | None) -> Selected | Failure:
+        top, pages = wanted.top, self._store.of(wanted.pages.key)
+        source, result = earlier or (None, None)
+        pages.roots = [paged_in(one).root for one in (top, source) if one is not None]
+        sources = self._stored_roots(pages.key, [top, source])
+        edit = LongEdit(pages, result, paged_in(top).fanout)
+        for missing in selecting(pages, top, wanted.selection, source, edit):
+            if missing is None:
+                self._store.save(pages, SELECTING, [*edit.roots, *sources])
+                pages.fetched, pages.fetched_bytes = {}, 0
+                await pause(self._ports, 0)
+            else:
+                pages.misses = 0  # Without this, each fetch would prefetch more and more pages.
+                if failure := await self._fetch(pages, missing.ids):
+                    return failure
+        self._store.save(pages, SELECTING, [*edit.roots, *sources])
+        return top, edit.top
+
+    def _stored_roots(self, key: bytes, tops: Iterable[Element | None]) -> list[bytes]:
+        """The root pages of those trees in `tops` that this node stores. Only a replica of the key stores the
+        unfiltered tree."""
+        return [root for top in tops if top is not None for root in roots_of((top,)) if self._store.keeps(key, root)]

@@ -1,0 +1,548 @@
+"""Stores the pages of this node's large collections, separately for each storage key.
+
+The latest pages of a busy key are only in its log (`page_logs`), but count as stored. A *holder* is a number under
+which unfinished work, such as a merge in many steps, protects its trees from garbage collection. Invariants:
+- If a page is stored, so are all pages below it. Children are written first, and parents are removed first.
+- A record or hint is stored only if its roots are. So checking a root is enough.
+- `node.upkeep.page_collector` removes a page only if nothing has used it for `PAGES_KEPT_MS`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.base.limits import (
+    PAGE_CACHE_BYTES,
+    PAGE_ENTRIES_WAITING_MAX,
+    PAGE_ENTRY_BYTES_MAX,
+    PAGE_FETCHES_MAX,
+    PAGED_KEYS_NOTED_MAX,
+    PAGES_PUSHED_BYTES_MAX,
+    PAGES_PUSHED_MAX,
+    PAGES_STAGED_MS,
+)
+from quorate.base.ports import Clock
+from quorate.base.steps import Wait
+from quorate.dynamo.versions.record import Record, decode_record
+from quorate.net.messages import PeerMessage
+from quorate.replica.pages.messages import PagesPush
+from quorate.replica.pages.page_logs import PageLogs
+from quorate.storage.commit_queue import CommitQueue
+from quorate.values.collections.merge import SHORT_MERGE_STEPS, Merge, merging, synced
+from quorate.values.pages.layout import is_paged, may_be_paged, roots_of
+from quorate.values.pages.missing import LongMerge, PagesMissing
+from quorate.values.pages.page_log import ENTRY_PAGES_MAX, entry_of, ids_in, pages_in
+from quorate.values.pages.page_set import LEAF, Made, PageSet, Rows, Selections, children_in, id_of, page_key, rows_in
+from quorate.values.pages.selections import LongSelection
+from quorate.values.versions.algebra import sync
+
+log: Final = logging.getLogger(__name__)
+
+_CACHED_PAGE_BYTES: Final = 300
+"""The memory that Python needs for a cache entry, in addition to the page."""
+_YOUNG_ROWS_MAX: Final = 8_192
+_URGENT: Final = 1 << 62
+"""A value for `PageStore.written` that makes the collector check the key's pages soon."""
+_WAITS_MAX: Final = 4
+_MERGING: Final = -1
+_MERGED: Final = -2
+"""The holder numbers of a running multi-step merge (`_MERGING`), and of the last finished one (`_MERGED`)."""
+SELECTING: Final = -3
+_SELECTED: Final = -4
+"""The holder numbers of filtered copies of a collection (`values.pages.selections`): in progress, and finished."""
+CONFLICT: Final = -5
+"""This holder and all lower numbers are for the scans that compute replies to conflicting puts (`conflicts`)."""
+
+
+class Guard:
+    """The pages of one key that have been used since its garbage collection began, and must survive it."""
+
+    def __init__(self, roots: Iterable[bytes]) -> None:
+        self.roots = dict.fromkeys(roots)
+        """The roots of trees that must survive whole."""
+        self.added: set[bytes] = set()
+        """The pages written since the collection began. Their children are in this set too, or in the trees of
+        `roots`."""
+
+
+def _ignore(*arguments: object) -> None:
+    pass
+
+
+class PageStore:
+    """Reads, caches and writes pages, and protects them from garbage collection. Methods raise `StorageError`."""
+
+    def __init__(self, commits: CommitQueue, clock: Clock, count: Callable[[str], None]) -> None:
+        self._commits = commits
+        self._clock = clock
+        self._count = count
+        self._cache: OrderedDict[bytes, tuple[bytes, Rows | None]] = OrderedDict()
+        """Pages of any key by id, encoded and perhaps decoded. A cached page is not necessarily stored."""
+        self._cached_bytes = 0
+        self._find_cached: Callable[[bytes], bytes | None] = self.cached
+        self.logs = PageLogs(commits)
+        self._on_read: Callable[[bytes, bytes], None] = self.logs.use
+        self._early: deque[PagesPush] = deque(maxlen=PAGE_ENTRIES_WAITING_MAX)
+        """Pages pushed by peers that arrived before the trees they build on. `take_early` retries them."""
+        self.may_log: Callable[[bytes], bool] = lambda key: False
+        """Returns True if a key's pages may be logged. `PageTransfer` sets this and the other network callbacks."""
+        self._last_roots: dict[bytes, list[bytes]] = {}
+        """For each storage key, the roots of its last record, known to be stored. The next write builds on them."""
+        self._young_rows = 0
+        self.on_rows_cached: Callable[[], None] = _ignore
+        """Called whenever the cache has gained another `_YOUNG_ROWS_MAX` decoded rows."""
+        self.guards: dict[bytes, Guard] = {}
+        self.written: dict[bytes, int] = {}
+        """For each storage key, the bytes of pages written since its last garbage collection."""
+        self.on_written: Callable[[], None] = _ignore
+        self.fetch: Callable[[bytes, Sequence[bytes], int, Callable[[bool], None]], None] = _ignore
+        self._staged: dict[bytes, tuple[dict[bytes, None], float]] = {}
+        """For each storage key, the trees that no record refers to yet, and until when they are kept."""
+        self.defer: Callable[[int, PeerMessage, float, PagesMissing], None] = _ignore
+        """Called with (sender, message, age in ms, error). Fetches the missing pages, and redelivers the message."""
+        self.supply: Callable[[PagesMissing, int, Callable[[bool], None]], None] = _ignore
+        self.select: Callable[[LongSelection, Callable[[Failure | None], None]], None] = _ignore
+        self.own_record: Callable[[bytes], Record | None] = lambda key: None
+        """Returns this node's record of a storage key, into which peers' records are merged."""
+        self._held: dict[bytes, dict[int, tuple[list[bytes], float]]] = {}
+        """For each storage key and holder, the trees that the holder works on, and until when they are kept."""
+        self._merges: dict[bytes, Merge] = {}
+        """For each storage key, the last merge that ran in steps. The next merge builds on its result."""
+        self._merging: set[bytes] = set()
+        self._selections: dict[bytes, Selections] = {}
+        """For each storage key, the latest filtered copies of its collection (`values.pages.selections`)."""
+
+    def of(self, key: bytes) -> PageSet:
+        return PageSet(key, partial(self._rows, key), self._find_cached, self._on_read)
+
+    def encoded(self, key: bytes, page: bytes) -> bytes | None:
+        """The bytes of a stored or logged page, verified against its id. None if it is absent or damaged."""
+        own = self.logs.by_key.get(key)
+        if own is None or page not in own.pages:
+            return self._in_engine(key, page)
+        encoded = self.cached(page) or own.built(page, partial(self._in_engine, key), self._find_cached)
+        encoded = encoded or self._in_engine(key, page)
+        if encoded is None:
+            del own.pages[page]
+            self.discard_damaged(key, page)
+        return encoded
+
+    def _in_engine(self, key: bytes, page: bytes) -> bytes | None:
+        stored = self._commits.get(page_key(key, page))
+        if stored is not None and id_of(stored) != page:
+            self.discard_damaged(key, page)
+            return None
+        return stored
+
+    def discard_damaged(self, key: bytes, page: bytes) -> None:
+        self._count("records_damaged")
+        log.error("a page of a stored collection is damaged; another replica restores it if it can (key %r)", key)
+        self.remove(key, page)
+        self._restore(key, [page])
+
+    def restore(self, error: StorageError) -> None:
+        """Call this when a write fails. If pages were missing, it fetches them, and has the key's other pages
+        verified."""
+        if isinstance(error, PagesMissing):
+            self._restore(error.pages.key, error.ids)
+
+    def _restore(self, key: bytes, ids: Sequence[bytes]) -> None:
+        self.written[key] = _URGENT
+        self.on_written()
+        self.fetch(key, ids, 0, _ignore)
+
+    def _rows(self, key: bytes, page: bytes) -> Rows | None:
+        encoded, rows = self._cache.get(page) or (self.encoded(key, page), None)
+        if rows is not None:
+            self._cache.move_to_end(page)
+        elif encoded is not None:
+            try:
+                rows = rows_in(encoded)
+            except msgspec.DecodeError:
+                self._count("records_unreadable")
+                return None
+            self.remember(page, encoded, rows)
+        return rows
+
+    def cached(self, page: bytes) -> bytes | None:
+        found = self._cache.get(page)
+        return None if found is None else found[0]
+
+    def _forget(self, page: bytes) -> None:
+        found = self._cache.pop(page, None)
+        if found is not None:
+            self._cached_bytes -= len(found[0]) + _CACHED_PAGE_BYTES
+
+    def remember(self, page: bytes, encoded: bytes, rows: Rows | None = None) -> None:
+        self._remember(page, encoded, rows, 0 if rows is None else len(rows))
+
+    def _remember(self, page: bytes, encoded: bytes, rows: Rows | None, new_rows: int) -> None:
+        if len(encoded) > PAGE_CACHE_BYTES >> 3:
+            return
+        if self._cache.pop(page, None) is None:
+            self._cached_bytes += len(encoded) + _CACHED_PAGE_BYTES
+        self._cache[page] = (encoded, rows)
+        while self._cached_bytes > PAGE_CACHE_BYTES:
+            self._cached_bytes -= len(self._cache.popitem(last=False)[1][0]) + _CACHED_PAGE_BYTES
+        self._young_rows += new_rows
+        if self._young_rows > _YOUNG_ROWS_MAX:
+            self._young_rows = 0
+            self.on_rows_cached()
+
+    def keeps(self, key: bytes, root: bytes) -> bool:
+        """True if the tree `root` is stored. It is then kept for at least `PAGES_KEPT_MS`."""
+        if not self.logs.has(key, root) and self._commits.get(page_key(key, root)) is None:
+            self._note_absent(key, root)
+            return False
+        self._guard(key, root)
+        return True
+
+    def _guard(self, key: bytes, root: bytes) -> None:
+        self.logs.use(key, root)
+        guard = self.guards.get(key)
+        if guard is not None and root not in guard.added:
+            guard.roots[root] = None
+            self.logs.need(key, [root])
+
+    def begin_guard(self, key: bytes, roots: list[bytes]) -> None:
+        """Protect the trees `roots` from a garbage collection that begins now, and have their logged pages stored."""
+        self.guards[key] = Guard(roots)
+        self.logs.need(key, roots)
+
+    def _missing(self, key: bytes, roots: Iterable[bytes]) -> list[bytes]:
+        """The `roots` that are not stored. The others are protected as by `keeps`, usually without a disk read."""
+        missing, known = [], self._last_roots.get(key)
+        for root in roots:
+            if known is not None and root in known:
+                self._guard(key, root)
+            elif not self.keeps(key, root):
+                missing.append(root)
+        return missing
+
+    def _note_stored(self, key: bytes, roots: list[bytes]) -> None:
+        # Keep only the last two, because a record lists its members' trees after any others.
+        self._last_roots[key] = roots[-2:]
+        if len(self._last_roots) > PAGED_KEYS_NOTED_MAX:
+            self._last_roots.clear()
+
+    def _note_absent(self, key: bytes, page: bytes) -> None:
+        if page in self._last_roots.get(key, ()):
+            del self._last_roots[key]
+
+    def _require(self, key: bytes, roots: Iterable[bytes]) -> None:
+        missing = self._missing(key, roots)
+        if missing:
+            raise PagesMissing(self.of(key), missing)
+
+    def require(self, key: bytes, record: Record) -> None:
+        """Raise `PagesMissing` unless all trees of `record` are stored."""
+        roots = roots_of(record.elements)
+        self._require(key, roots)
+        if roots:
+            self._note_stored(key, roots)
+
+    def lacking(self, key: bytes, body: bytes) -> PagesMissing | None:
+        """The error that `require` or `require_short_merge` would raise for an encoded record, or None."""
+        if not may_be_paged(body):
+            return None
+        try:
+            record = decode_record(body)
+            self.require(key, record)
+            self.require_short_merge(key, record)
+        except PagesMissing as missing:
+            return missing
+        except msgspec.DecodeError:
+            pass  # The code that uses the record will report this.
+        return None
+
+    def require_short_merge(self, key: bytes, record: Record) -> None:
+        """Raise `LongMerge` if merging `record` into this node's would block the event loop."""
+        own = self.own_record(key)
+        if own is not None and own != record and (key in self._merging or self._is_long(key, own, record)):
+            raise LongMerge(self.of(key), roots_of(record.elements), record)
+
+    def _is_long(self, key: bytes, own: Record, record: Record) -> bool:
+        if not is_paged(own) and not is_paged(record):
+            return False
+        try:
+            steps = merging(self.of(key), own, record, self._last_merge(key))
+            return next(islice(steps, SHORT_MERGE_STEPS, None), None) is not None
+        except PagesMissing:
+            return False  # Missing pages are handled later, when the merge itself runs.
+
+    async def prepare_merge(self, key: bytes, record: Record, pause: Callable[[], Wait[None]]) -> bool:
+        """Merge `record` with this node's in steps, and keep the result for `synced`. Returns False if that fails."""
+        self._merging.add(key)
+        try:
+            own = self.own_record(key)
+            if own is not None and self._is_long(key, own, record):
+                self._merges[key] = await self._merged_in_steps(key, own, record, pause)
+        except StorageError as error:
+            self._merging.discard(key)
+            self.restore(error)
+            return False
+        self._merging.discard(key)
+        if len(self._merges) > PAGE_FETCHES_MAX:
+            del self._merges[next(iter(self._merges))]
+        return True
+
+    async def _merged_in_steps(self, key: bytes, own: Record, record: Record, pause: Callable[[], Wait[None]]) -> Merge:
+        pages = self.of(key)
+        steps = merging(pages, own, record, self._last_merge(key))
+        try:
+            while True:
+                self.save(pages, _MERGING, next(steps))
+                await pause()
+        except StopIteration as end:
+            merge: Merge = end.value
+        self.save(pages, _MERGED, merge.roots)
+        self.hold(key, _MERGING, [])
+        return merge
+
+    def _last_merge(self, key: bytes) -> Merge | None:
+        """The key's last merge that ran in steps. None if its trees are no longer protected from garbage collection."""
+        if key in self._merges and _MERGED not in self._holders(key):
+            del self._merges[key]
+        return self._merges.get(key)
+
+    def selections(self, key: bytes) -> Selections:
+        """A copy of the key's cached selections (`values.pages.selections`). Empty if their pages may have been
+        collected."""
+        return dict(self._selections.get(key, {})) if _SELECTED in self._holders(key) else {}
+
+    def keep_selections(self, key: bytes, selections: Selections, roots: list[bytes]) -> None:
+        self._selections.pop(key, None)
+        self._selections[key] = selections
+        self.hold(key, _SELECTED, roots)
+        if len(self._selections) > PAGE_FETCHES_MAX:
+            del self._selections[next(iter(self._selections))]
+
+    def defers(self, member: int, message: PeerMessage, age_ms: float, key: bytes, body: bytes) -> bool:
+        """True if the record `body` cannot be merged yet. `message` is then redelivered once it can, or is dropped."""
+        try:
+            missing = self.lacking(key, body)
+        except StorageError:
+            return True  # Drop the message.
+        if missing is not None:
+            self.defer(member, message, age_ms, missing)
+        return missing is not None
+
+    def fetched(self, member: int, key: bytes, body: bytes) -> Wait[bool]:
+        """Wait until a record from `member` can be merged. The result is False if its pages could not be fetched."""
+
+        def start(resume: Callable[[bool], None], waits: int = 0) -> None:
+            try:
+                missing = self.lacking(key, body)
+            except StorageError:
+                resume(False)
+                return
+            if missing is None or waits == _WAITS_MAX:
+                resume(missing is None or isinstance(missing, LongMerge))
+            else:
+                self.supply(missing, member, lambda done: start(resume, waits + 1) if done else resume(False))
+
+        return Wait(start)
+
+    def save(self, pages: PageSet, holder: int, roots: list[bytes]) -> int:
+        """Store the new pages of unfinished work, and `hold` its trees. Returns the size of those pages."""
+        sources, ids, new = self._new_pages(pages, roots)
+        made = [one.encoded for one in new]
+        self.put_all(pages.key, ids, made, sources)
+        pages.made, pages.sources = {}, {}
+        self.hold(pages.key, holder, roots)
+        return sum(map(len, made))
+
+    def hold(self, key: bytes, holder: int, roots: list[bytes]) -> None:
+        """Protect the trees `roots` for `PAGES_STAGED_MS`, and release those that `holder` protected before."""
+        holders = self._holders(key)
+        holders[holder] = (roots, self._clock.monotonic_ms() + PAGES_STAGED_MS)
+        self._held.pop(key, None)
+        self._held[key] = holders
+        if len(self._held) > PAGED_KEYS_NOTED_MAX:
+            del self._held[next(iter(self._held))]
+
+    def _holders(self, key: bytes) -> dict[int, tuple[list[bytes], float]]:
+        now_ms = self._clock.monotonic_ms()
+        return {holder: held for holder, held in self._held.get(key, {}).items() if now_ms <= held[1]}
+
+    def stage(self, key: bytes, roots: Iterable[bytes], instead_of: Iterable[bytes]) -> None:
+        """Protect trees that no record refers to yet for `PAGES_STAGED_MS`, and release the trees `instead_of`."""
+        staged = self._staged.pop(key, ({}, 0.0))[0]
+        for root in instead_of:
+            staged.pop(root, None)
+        staged.update(dict.fromkeys(roots))
+        self._staged[key] = (staged, self._clock.monotonic_ms() + PAGES_STAGED_MS)
+        if len(self._staged) > PAGED_KEYS_NOTED_MAX:
+            del self._staged[next(iter(self._staged))]
+
+    def staged(self, key: bytes) -> list[bytes]:
+        if key in self._staged and self._staged[key][1] < self._clock.monotonic_ms():
+            del self._staged[key]
+        held = [root for roots, _ in self._holders(key).values() for root in roots]
+        return [*self._staged[key][0], *held] if key in self._staged else held
+
+    def take_restored(self, key: bytes, encoded: bytes) -> None:
+        """Store a page from a backup, whose children must be stored. Raises `PagesMissing`, `msgspec.DecodeError`."""
+        children, page = children_in(encoded), id_of(encoded)
+        self._require(key, children)
+        self.put_all(key, [page], [encoded], children)
+        self.stage(key, [page], children)
+
+    def commit(self, pages: PageSet, record: Record) -> PagesPush | None:
+        """Queue the new pages of `record` for writing. Returns a message that takes them to the other replicas ahead of
+        the record, or None if there are none or too many."""
+        key, own = pages.key, roots_of(record.elements)
+        roots = own + pages.shown
+        if not roots:
+            return None
+        sources, ids, new = self._new_pages(pages, roots)
+        self._note_stored(key, own)
+        entry = self._entry_of(key, ids, new) if len(sources) <= PAGES_PUSHED_MAX else b""
+        if entry:
+            self._log(key, entry, ids)
+            return PagesPush(key, sources, [], entry)
+        made = [one.encoded for one in new]
+        self.put_all(key, ids, made, sources)
+        fits = max(len(made), len(sources)) <= PAGES_PUSHED_MAX and sum(map(len, made)) <= PAGES_PUSHED_BYTES_MAX
+        return PagesPush(key, sources, made) if made and fits else None
+
+    def _new_pages(self, pages: PageSet, roots: list[bytes]) -> tuple[list[bytes], list[bytes], list[Made]]:
+        """Return (roots of the stored trees that `roots` build on, ids of the new pages, the new pages)."""
+        sources = list(pages.sources)
+        for root in roots:
+            if root not in pages.made and root not in sources:
+                sources.append(root)
+        self._require(pages.key, sources)
+        while pages.replaced:  # Evict replaced pages, or they would push pages in use out of the cache.
+            self._forget(pages.replaced.pop())
+        ids, new = pages.made_below(roots), []
+        for page in ids:
+            made = pages.made[page]
+            self._remember(page, made.encoded, made.rows, len(made.edits) or len(made.rows))
+            new.append(made)
+        return sources, ids, new
+
+    def _entry_of(self, key: bytes, ids: list[bytes], new: list[Made]) -> bytes:
+        """A log entry for the new pages, or b"" if they should be stored directly."""
+        if not 0 < len(ids) <= ENTRY_PAGES_MAX or not self.may_log(key):
+            return b""
+        size_bytes, has_patch = 0, False
+        for made in new:
+            size_bytes += len(made.encoded)
+            has_patch = has_patch or bool(made.base)
+        if size_bytes > PAGES_PUSHED_BYTES_MAX or not (has_patch or key in self.logs.by_key):
+            return b""
+        entry = entry_of(ids, new) if self.logs.wants(key) else b""
+        return entry if len(entry) <= PAGE_ENTRY_BYTES_MAX else b""
+
+    def _log(self, key: bytes, entry: bytes, ids: list[bytes]) -> None:
+        self.logs.append(key, entry, ids)
+        self._note_added(key, ids)
+        self._note_written(key, 0)
+
+    def take(self, push: PagesPush) -> None:
+        """Store the pages that a peer has pushed. If this node lacks the trees that they build on, only cache them."""
+        key, sources, entry = push.key, push.sources, push.entry
+        if self._missing(key, sources):
+            for encoded in push.pages:
+                self.remember(id_of(encoded), encoded)
+            if entry:
+                self._early.append(push)
+        elif not entry:
+            self.put_all(key, [id_of(encoded) for encoded in push.pages], push.pages, sources)
+        elif self.logs.has_room() and self.may_log(key):
+            self._log(key, entry, ids_in(entry))
+        else:
+            built = pages_in(entry, partial(self.encoded, key))
+            if len(built) == entry[0]:
+                self.put_all(key, list(built), list(built.values()), sources)
+
+    def take_early(self, key: bytes) -> None:
+        """Retry the key's pushed pages that arrived before the trees they build on. Call it after fetching pages, or
+        this node might never catch up with a busy key."""
+        for _ in range(len(self._early)):
+            push = self._early.popleft()
+            if push.key == key:
+                self.take(push)
+            else:
+                self._early.append(push)
+
+    def put_all(self, key: bytes, ids: list[bytes], pages: list[bytes], below: list[bytes]) -> None:
+        """Store `pages`, children first. Children that are not among them must be in the already stored trees
+        `below`."""
+        if not ids:
+            return
+        prefix, size_bytes = page_key(key), 0
+        for place, encoded in enumerate(pages):
+            self._commits.queue(prefix + ids[place], encoded)
+            size_bytes += len(encoded)
+        self.logs.need(key, below)
+        self._note_added(key, ids)
+        self._note_written(key, size_bytes)
+
+    def _note_added(self, key: bytes, ids: list[bytes]) -> None:
+        guard = self.guards.get(key)
+        if guard is not None:
+            guard.added.update(ids)
+
+    def _note_written(self, key: bytes, size_bytes: int) -> None:
+        written = self.written.get(key)
+        self.written[key] = size_bytes if written is None else written + size_bytes
+        if written is not None:
+            return
+        if len(self.written) > PAGED_KEYS_NOTED_MAX:
+            # The collector's periodic scan of all keys will still find the dropped key.
+            del self.written[next(iter(self.written))]
+        self.on_written()
+
+    def store_needed(self, key: bytes) -> None:
+        """Move one page that must be kept (`needed`) from the key's log to the engine. Its logged children are due
+        next."""
+        own = self.logs.by_key[key]
+        page = own.needed.popitem()[0]
+        try:
+            encoded = self.encoded(key, page) if page in own.pages else None
+            if encoded is None:
+                return
+            self.logs.need(key, () if page[0] == LEAF else children_in(encoded))
+        except msgspec.DecodeError:
+            self._count("records_unreadable")
+            return
+        except StorageError:
+            own.needed[page] = None
+            raise
+        self._commits.queue(page_key(key, page), encoded)
+        del own.pages[page]
+        self._note_written(key, len(encoded))
+
+    def remove_sealed(self, key: bytes, count: int) -> None:
+        """Remove up to `count` entries from the key's page log, among those that are marked for removal."""
+        self._last_roots.pop(key, None)
+        self.logs.remove_sealed(key, count)
+
+    def remove(self, key: bytes, page: bytes) -> None:
+        self._note_absent(key, page)
+        self._commits.queue(page_key(key, page), None)
+
+    def synced(self, key: bytes, left: Record, right: Record) -> Record:
+        """Merge two records of `key`, whose pages must be here, and store the new pages of the result."""
+        if not is_paged(left) and not is_paged(right):
+            return sync(left, right)
+        pages = self.of(key)
+        try:
+            merged = synced(pages, left, right, self._last_merge(key))
+        except PagesMissing as missing:
+            self.restore(missing)
+            raise
+        if merged is not left and merged is not right and is_paged(merged):
+            self.commit(pages, merged)
+        return merged

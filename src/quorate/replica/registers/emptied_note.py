@@ -1,0 +1,69 @@
+"""A stored note that this node has lost its disk, and must not vote on some `conflicts=none` keys
+(`node.consistent.transactions.emptied_check`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.base.keyspace import bucket_epoch_of, bucket_name, bucket_of_storage_key
+from quorate.base.ports import Engine
+from quorate.base.ranges import COUNT_MAX
+from quorate.dynamo.ring.transition import Stage
+from quorate.interface.partial_transactions import moves_any
+from quorate.metadata.view import NodeView
+from quorate.storage.documents import load_number, save_number
+
+EMPTIED_KEY: Final = b"emptied"
+NOT_KNOWN: Final = COUNT_MAX
+
+
+class EmptiedNote:
+    def __init__(self, engine: Engine, view: NodeView) -> None:
+        """Load the note, if there is one. Raises `StorageError`."""
+        self._engine = engine
+        self._view = view
+        self.version = self._stored = load_number(engine, EMPTIED_KEY, NOT_KNOWN) or 0
+        """A ring version by which the disk had been lost, or 0 if there is no note. The note does not cover buckets
+        whose contents were replaced in a later version."""
+        self.buckets: frozenset[bytes] | None = None
+        """The names of the buckets that the note covers; None means all."""
+        self.notice = ""
+        """The warning in `quorate status` if transactions could be half-applied; otherwise empty."""
+        self.affects_live_keys = False
+        """True if `notice` concerns keys in use. False if it concerns only old contents that are kept for a
+        rollback."""
+        self.votes_forgotten: Callable[[], bool] = lambda: False
+        """Returns True while the node has lost its Paxos votes and has not begun to bootstrap
+        (`node.consistent.votes`)."""
+        self.on_dropped: Callable[[], None] = lambda: None
+
+    def begin(self) -> None:
+        """Note in memory that this node has started with an empty store, at a ring version still unknown."""
+        self.version = NOT_KNOWN
+
+    def covers(self, key: bytes) -> bool:
+        """True if the note forbids this node to vote on the `conflicts=none` key with this storage key."""
+        bucket = bucket_of_storage_key(key)
+        if not self.version or bucket_epoch_of(bucket) > self.version:
+            return False
+        return self.buckets is None or bucket_name(bucket) in self.buckets
+
+    def bars_plan(self) -> bool:
+        """True if the running ring change must wait, as it would let new replicas serve keys that this note blocks."""
+        view, metadata = self._view, self._view.metadata
+        plan = view.ring.transition
+        if not self.version or self.buckets == frozenset() or plan is None or plan.stage != Stage.READ_OLD:
+            return False
+        before, table = metadata.former or metadata.buckets, metadata.bucket_epochs
+        return view.joint.moves or moves_any(before, metadata.buckets, table, self.buckets, self.version)
+
+    def write(self, version: int) -> None:
+        """Store the note with this ring version, or delete it if `version` is 0. Raises `StorageError`."""
+        self.version = version or self.version
+        if version != self._stored:
+            save_number(self._engine, EMPTIED_KEY, version or None)
+            self._stored = version
+        had_note, self.version = bool(self.version), version
+        if had_note and not version:
+            self.on_dropped()

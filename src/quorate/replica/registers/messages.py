@@ -1,0 +1,159 @@
+"""The messages within a group. A node handles them only if it uses the sender's ring version."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from quorate.base.errors import PeerError
+from quorate.base.limits import REPLICAS_MAX
+from quorate.base.ranges import Body, Count, Hash, Number, StorageKey
+from quorate.dynamo.quorum.messages import ForwardReply
+from quorate.net.checks import Checks
+from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerReply, PeerRequest
+from quorate.values.registers.register_types import NO_BALLOT, Ballot
+
+TERM_ENDS_MAX: Final = 4
+REPLIES_MAX: Final = 256
+Voters = Annotated[tuple[Number, ...], Meta(min_length=1, max_length=REPLICAS_MAX)]
+"""A group's replicas in ascending order. This is also the group's name."""
+
+_OVERHEAD_BYTES = 64
+
+
+class Entry(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The records that a leader has written in one iteration of its event loop."""
+
+    ballot: Ballot
+    """The leader's term, with the entry's number as `step`. Each of the records carries this ballot too."""
+    records: dict[StorageKey, Body]
+    needs_sync: bool = False
+    """True if the entry may be applied only after a majority has synced it."""
+    has_transaction: bool = False
+    """True if a transaction of several keys has written here. A backup holds such entries off."""
+
+
+def size_of(entry: Entry) -> int:
+    size_bytes = _OVERHEAD_BYTES
+    for key, body in entry.records.items():
+        size_bytes += _OVERHEAD_BYTES + len(key) + len(body)
+    return size_bytes
+
+
+def _check_entries(previous: Ballot, entries: list[Entry], checks: Checks) -> None:
+    for entry in entries:
+        if entry.ballot.step != previous.step + 1 or entry.ballot < previous:
+            raise PeerError("a peer sent the entries of a group out of order")
+        previous = entry.ballot
+        checks.keys(entry.records)
+
+
+class GroupMessage(PeerMessage, frozen=True):
+    ring_version: Count
+    voters: Voters
+
+
+class Prepare(GroupMessage, frozen=True, tag=200):
+    """Asks a voter to promise that it accepts nothing from a term below `term`."""
+
+    term: Ballot
+    last: Ballot
+    """The sender's last entry. A voter sends its tail back only if it ends later."""
+
+    is_light = True
+
+
+class Promise(GroupMessage, frozen=True, tag=201):
+    """The answer to a `Prepare`. If `promised` is above the prepared term, it is a refusal."""
+
+    promised: Ballot
+    remembers: bool
+    """False if the voter may have lost entries that it once accepted."""
+    last: Ballot
+    previous: Ballot
+    """The entry before `entries`: the candidate's last one if the voter has it, or else the voter's floor."""
+    entries: list[Entry]
+
+    def weigh(self) -> int:
+        return LIGHT_BYTES + sum(map(size_of, self.entries))
+
+    def check(self, checks: Checks) -> None:
+        _check_entries(self.previous, self.entries, checks)
+
+
+class Accept(GroupMessage, frozen=True, tag=202):
+    """Gives a voter the leader's entries after `previous`. Without entries, it confirms that the sender still leads."""
+
+    term: Ballot
+    serial: Count
+    """Counts the leader's rounds in this term."""
+    previous: Ballot
+    entries: list[Entry]
+    floor: Ballot
+    stable: Count
+    syncs: bool = False
+    """True if the voter must sync its disk before it answers."""
+    applies: bool = False
+    """True if the voter must first apply the entries up to `stable`."""
+    term_ends: Annotated[tuple[Ballot, ...], Meta(max_length=TERM_ENDS_MAX)] = ()
+    """The leader's `Tail.term_ends`, if the voter may have to skip entries."""
+    early_replies: Annotated[tuple[ForwardReply, ...], Meta(max_length=REPLIES_MAX)] = ()
+    """Answers to requests that the voter has forwarded. They hold only if it accepts this message."""
+    wants_answer: bool = True
+
+    def weigh(self) -> int:
+        return LIGHT_BYTES + sum(map(size_of, self.entries)) + sum([reply.weigh() for reply in self.early_replies])
+
+    def check(self, checks: Checks) -> None:
+        _check_entries(self.previous, self.entries, checks)
+
+
+class Accepted(GroupMessage, frozen=True, tag=203):
+    """The answer to an `Accept`. A voter refuses if it has promised a higher term, or lacks the `previous` entry."""
+
+    promised: Ballot
+    serial: Count
+    last: Ballot
+    is_refusal: bool = False
+    synced: Count = 0
+    """The last entry of this term on the voter's synced disk."""
+    applied: Count = 0
+    """The last entry whose records are on the voter's synced disk."""
+    is_read_only: bool = False
+    """True if the voter's disk is full. It helps to decide earlier terms' entries, but takes no new records."""
+
+    is_light = True
+
+
+class Hurry(GroupMessage, frozen=True, tag=204):
+    """Asks a voter to lead the group if nobody does, and to make its entries stable now, because the sender waits."""
+
+    term: Ballot = NO_BALLOT
+    """The sender's highest term, if it is a voter that takes part."""
+
+    is_light = True
+
+
+class Drained(GroupMessage, frozen=True, tag=205):
+    """Tells the sender of a `Hurry` that the group has handed over all keys that the current plan takes from it."""
+
+    is_light = True
+
+
+class LoadReply(PeerReply, frozen=True, tag=207):
+    body: Body = b""
+
+    is_light = True
+
+
+class LoadAsk(PeerRequest, frozen=True, tag=206):
+    """Asks a voter for its stored record of a key, unless that has this `digest`."""
+
+    key: StorageKey
+    digest: Hash
+
+    replies = (LoadReply,)
+    is_light = True
+    checks_key = True

@@ -1,0 +1,327 @@
+"""A Paxos acceptor's storage: the *registers* (`conflicts=none` records) that it has accepted, and its `promises`.
+
+The local copy *is a vote* if it counts towards a majority. Copies also arrive by repair and transfer, and are stored if
+their ballot is higher. Such a copy is not a vote while this node has promised a still higher ballot: that ballot's
+proposer has not seen the copy, and may replace it. A node that may have forgotten votes *abstains*
+(`node.consistent.votes`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+from typing import Any, Final
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.limits import KIB, MIB
+from quorate.base.ports import Engine
+from quorate.dynamo.store.records import CommitCallback, RecordStore
+from quorate.dynamo.versions.actor import remembers
+from quorate.dynamo.versions.record import Record, VersionVector
+from quorate.metadata.view import NodeView
+from quorate.net.messages import ABSENT_DIGEST
+from quorate.replica.pages.store import PageStore
+from quorate.replica.registers.promises import Promises
+from quorate.replica.registers.traced_buckets import TracedBuckets
+from quorate.replica.retries.recent_operations import RecentOperations
+from quorate.storage.commit_queue import CommitQueue
+from quorate.values.intent_types import Pending
+from quorate.values.registers.register_types import NO_BALLOT, Ballot, Register
+from quorate.values.registers.registers import (
+    decode_register,
+    is_later,
+    may_have_pending,
+    operations_of,
+    pending_of,
+    register_of_peer,
+    trace_in,
+)
+from quorate.values.transactions.intents import has_commit_record
+
+
+class Held:
+    """This node's copy of a register, both encoded and decoded. `register` is None if the key is absent."""
+
+    __slots__ = ("ballot", "body", "digest", "marker", "register")
+
+    def __init__(self, register: Register | None, marker: int, digest: int, body: bytes) -> None:
+        self.register = register
+        self.marker = marker
+        self.digest = digest
+        self.body = body
+        self.ballot = NO_BALLOT if register is None else register.ballot
+
+    def marker_for(self, base: Record | None) -> int:
+        """The marker for a write that builds on `base`, the key's latest value among a majority."""
+        return self.marker if base is self.register else marker_after(self, {} if base is None else base.clock)
+
+
+_NOTHING: Final = Held(None, 0, ABSENT_DIGEST, b"")
+_DECODED_BYTES_MAX: Final = 8 * KIB
+"""Maximum encoded size of a register in the cache of decoded registers."""
+_ALL_DECODED_BYTES_MAX: Final = 2 * MIB
+_DECODED_ENTRY_BYTES: Final = 512
+"""Estimated memory of one cache entry, in addition to its encoded size."""
+
+
+class RegisterStore:
+    """Reads and writes this node's registers, and tracks their promises, pending syncs and open transactions."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        commits: CommitQueue,
+        records: RecordStore,
+        pages: PageStore,
+        recent: RecentOperations,
+        view: NodeView,
+        syncs_transactions: bool,
+    ) -> None:
+        self.syncs_transactions = syncs_transactions
+        """The node's setting `sync_transactions`."""
+        self._commits = commits
+        self._records = records
+        self._pages = pages
+        self._recent = recent
+        self._decoded: dict[bytes, tuple[bytes, Register]] = {}
+        """Storage key → a recent register, encoded and decoded. A transaction's second write of a key finds it here."""
+        self._decoded_bytes = 0
+        self.promises = Promises(engine, commits)
+        self.traced = TracedBuckets(engine, commits, view)
+        self.syncing: dict[bytes, int] = {}
+        """Storage key → how many of its writes await a sync. Reads of the key wait, as a power cut could undo these
+        writes."""
+        self.open: dict[bytes, Pending] = {}
+        """Storage key → the state of its unfinished transactions. After a restart, a background scan refills this."""
+        self.watched: Container[bytes] = ()
+        self.on_watched: Callable[[bytes], None] = lambda key: None
+        """Called when a `watched` key is written (`node.consistent.watches`)."""
+        self.frozen = False
+        """While true, a backup is starting, and no transaction may change a key
+        (`node.consistent.transactions.backup_pause`)."""
+        self.abstains: Callable[[bytes], bool] = lambda key: False
+        """Returns True if this node must not vote on a key, because it may have forgotten earlier votes."""
+        self.has_forgotten: Callable[[], bool] = lambda: False
+        """Returns True if this node may have forgotten votes under its present ring, and so must not vote at all."""
+        self.on_damaged: Callable[[bytes], None] = lambda key: None
+        """Called with each key whose record is found damaged. May raise `StorageError`."""
+
+    def held(self, key: bytes) -> Held:
+        """Return the local copy of a key, after writing it if it is queued. Raises `StorageError`, `DamagedRecord`."""
+        self._commits.write_if_queued(key)
+        return self.stored(key)
+
+    def stored(self, key: bytes) -> Held:
+        """Like `held`, for a copy that does not leave this node before the queued writes are stored."""
+        try:
+            stored = self._records.read(key)
+            if stored is None:
+                return _NOTHING
+            return Held(self._decode(key, stored[2]), stored[1], stored[0], stored[2])
+        except (DamagedRecord, msgspec.DecodeError) as error:
+            if not self.abstains(key):
+                self.on_damaged(key)
+            raise DamagedRecord(str(error)) from error
+
+    def unstored(self, key: bytes, body: bytes) -> Held:
+        """Decode a record that is only in a group's tail so far. Raises `DamagedRecord`."""
+        try:
+            return Held(self._decode(key, body), 0, 0, body)
+        except msgspec.DecodeError as error:
+            raise DamagedRecord(str(error)) from error
+
+    def apply(self, key: bytes, body: bytes) -> None:
+        """Store a decided record from a group's tail, unless a later one is here. Raises `StorageError`."""
+        try:
+            held = self.stored(key)
+        except DamagedRecord:
+            held = _NOTHING
+        register = self.unstored(key, body).register
+        assert register is not None
+        if held.register is None or is_later(register, held.register):
+            self.note_operations(key, held, register)
+            self.note_pending(key, body)
+            self._records.queue(key, body, 0, held.digest)
+            if key in self.watched:
+                self.on_watched(key)
+
+    def _decode(self, key: bytes, body: bytes) -> Register:
+        """Decode a register, using the cache. Raises `msgspec.DecodeError`."""
+        known = self._decoded.get(key)
+        if known is not None and known[0] == body:
+            return known[1]
+        register = decode_register(body)
+        self.remember(key, body, register)
+        return register
+
+    def remember(self, key: bytes, body: bytes, register: Register) -> None:
+        """Cache `register` as the decoded form of `body`, unless it is large."""
+        if len(body) > _DECODED_BYTES_MAX:
+            return
+        if self._decoded_bytes >= _ALL_DECODED_BYTES_MAX:
+            self._decoded.clear()
+            self._decoded_bytes = 0
+        known = self._decoded.get(key)
+        self._decoded_bytes += len(body) + (len(key) + _DECODED_ENTRY_BYTES if known is None else -len(known[0]))
+        self._decoded[key] = (body, register)
+
+    def promised(self, key: bytes, held: Held) -> Ballot:
+        """Return the highest ballot that this node has promised or accepted for the key."""
+        accepted = self.promises.removed if held.ballot == NO_BALLOT else held.ballot
+        return max(accepted, self.promises.given.get(key, NO_BALLOT))
+
+    def votes(self, key: bytes, held: Held) -> bool:
+        """True if the local copy counts as a vote: the node does not abstain, and has promised no higher ballot."""
+        given = self.promises.given.get(key) if self.promises.given else None
+        return (given is None or given <= held.ballot) and not self.abstains(key)
+
+    def doubts(self, key: bytes) -> bool:
+        """True if the local copy of `key` must not count towards a majority. Like `not votes()`, but usually reads no
+        record."""
+        if self.abstains(key):
+            return True
+        try:
+            return key in self.promises.given and not self.votes(key, self.held(key))
+        except StorageError:
+            return True
+
+    def remove(self, key: bytes, digest: int, callback: CommitCallback, argument: Any) -> bool:
+        """Remove a record if it has this digest. Its ballot is remembered, so that the key's next write gets a higher
+        one."""
+        held = self.held(key)
+        if held.digest == digest:
+            self.promises.on_removed(held.ballot)
+            self._recent.note_unlisted(key, operations_of(held.register))
+        return self._records.remove(key, digest, callback, argument)
+
+    def promise(self, key: bytes, ballot: Ballot, synced: bool, callback: CommitCallback, argument: Any) -> None:
+        """Promise to accept no lower ballot, and then call `callback(argument, durable)`. Raises `Overloaded`."""
+        self.promises.give(key, ballot)
+        self._commits.wait(synced, callback, argument)
+
+    def write(
+        self,
+        key: bytes,
+        body: bytes,
+        ballot: Ballot,
+        held: Held,
+        marker: int,
+        synced: bool,
+        callback: CommitCallback,
+        argument: Any,
+    ) -> None:
+        """Replace the local copy with `body`, then call `callback(argument, durable)`. `ballot` is not checked."""
+        if self.promises.given:
+            self.promises.keep(key, ballot)
+        self.note_pending(key, body)
+        if synced:
+            self.syncing[key] = self.syncing.get(key, 0) + 1
+            callback, argument = self._on_synced, (key, callback, argument)
+        self._records.write(key, body, marker, synced, callback, argument, held.digest)
+        if key in self.watched:
+            self.on_watched(key)
+
+    def note_pending(self, key: bytes, body: bytes) -> None:
+        """Track the transactions of a newly stored register. `open` gets the unfinished ones, and `traced` notes which
+        buckets have had a multi-key transaction."""
+        self.note_trace(key, body)
+        try:
+            pending = self._decode(key, body).pending if may_have_pending(body) else None
+        except msgspec.DecodeError:
+            pending = None
+        if pending is not None:
+            self.open[key] = pending
+        elif self.open:
+            self.open.pop(key, None)
+
+    def note_trace(self, key: bytes, body: bytes) -> None:
+        trace = trace_in(body)
+        if trace:
+            self.traced.note(key, trace)
+
+    def note_operations(self, key: bytes, held: Held, register: Record) -> None:
+        """Remember the request ids that are lost when `register` replaces `held`, so that late retries are
+        recognised."""
+        self._recent.note_register(key, operations_of(held.register), register, operations_of(register))
+
+    def syncs_step(self, asked: bool) -> bool:
+        """True if a transaction step has `asked` for a disk sync, and `sync_transactions` is on."""
+        return asked and self.syncs_transactions
+
+    def syncs_commit(self, key: bytes, held: Held, pending: Pending | None) -> bool:
+        """True if a write needs a sync, because `pending` holds a multi-key transaction's commit that is not yet on
+        disk.
+
+        Any write can carry a commit that this node has missed, and readers must not see a commit before it is synced.
+        """
+        if pending is None or not self.syncs_transactions:
+            return False
+        on_disk = None if key in self.syncing else pending_of(held.register)
+        return not all(
+            has_commit_record(on_disk, commit_record.transaction)
+            for commit_record in pending.commit_records
+            if commit_record.keys
+        )
+
+    def syncs_copy(self, body: bytes) -> bool:
+        """True if a copy from repair, transfer or restore needs a sync, because transactions have written its key."""
+        return self.syncs_transactions and (trace_in(body) != 0 or may_have_pending(body))
+
+    def when_synced(self, key: bytes, callback: CommitCallback, argument: Any) -> None:
+        """Call `callback(argument, durable)` once no write of the key is waiting for a sync, which may be
+        immediately."""
+        if key in self.syncing:
+            self._commits.wait(True, callback, argument)
+        else:
+            callback(argument, True)
+
+    def sync(self, key: bytes, callback: CommitCallback, argument: Any) -> None:
+        """Sync a key that was just written without a sync, and then call `callback(argument, durable)`."""
+        self.syncing[key] = self.syncing.get(key, 0) + 1
+        self._commits.wait(True, self._on_synced, (key, callback, argument))
+
+    def _on_synced(self, write: tuple[bytes, CommitCallback, Any], durable: bool) -> None:
+        key, callback, argument = write
+        if durable:
+            self.syncing[key] -= 1
+            if not self.syncing[key]:
+                del self.syncing[key]
+        callback(argument, durable)
+
+    def learn(self, key: bytes, body: bytes, synced: bool, callback: CommitCallback, argument: Any) -> None:
+        """Store a copy from repair or transfer if it is newer, and then call `callback(argument, durable)`.
+
+        Raises `StorageError` or `PeerError`.
+        """
+        theirs = register_of_peer(body)
+        if theirs.elements:
+            self._pages.require(key, theirs)
+        try:
+            held = self.held(key)
+        except DamagedRecord:
+            held = _NOTHING
+        synced = synced or self.syncs_copy(body) or self.syncs_commit(key, held, theirs.pending)
+        if held.body != body and theirs.ballot == held.ballot == NO_BALLOT:
+            self.note_trace(key, body)
+            self._records.merge(key, body, True, synced, callback, argument)
+        elif held.body == body or (held.register is not None and not is_later(theirs, held.register)):
+            self._commits.wait(synced, callback, argument)
+        else:
+            if theirs.ballot == NO_BALLOT:
+                self.promises.on_removed(held.ballot)
+            self.note_operations(key, held, theirs)
+            self.write(key, body, theirs.ballot, held, marker_after(held, theirs.clock), synced, callback, argument)
+
+
+def marker_after(held: Held, clock: VersionVector) -> int:
+    """Return the *marker* to store when a record with `clock` replaces the local copy.
+
+    A marker shows which version-vector actors this node may reuse for the key (`dynamo.versions.actor`). It is kept if
+    the old and the new clock agree about those actors' writes. Otherwise it becomes 0, which allows no reuse.
+    """
+    marker = held.marker
+    if not marker or held.register is None:
+        return 0
+    mine = held.register.clock
+    return marker if remembers(marker, mine, clock) and remembers(marker, clock, mine) else 0

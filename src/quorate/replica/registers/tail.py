@@ -1,0 +1,141 @@
+"""One voter's copy of a group's tail, without any IO.
+
+Entries are numbered from 1, and each carries the term of the leader that made it. A term begins with an empty entry.
+So, as in Raft, two tails that share an entry share all before it, and of a majority's tails the one with the highest
+last ballot has every decided entry. Four numbers move along a tail:
+
+    floor ≤ applied ≤ stable ≤ end
+
+Entries up to the *floor* are dropped, and those up to `applied` are in this voter's storage. Those up to `stable` may
+be applied: they are decided, and a majority has synced the ones that need it.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+
+from quorate.replica.registers.messages import TERM_ENDS_MAX, Entry, size_of
+from quorate.values.registers.register_types import NO_BALLOT, Ballot
+
+
+class Fate(Enum):
+    """What has become of an entry whose term ended before it was decided."""
+
+    OPEN = 0
+    DECIDED = 1
+    LOST = 2
+    UNKNOWN = 3
+
+
+def is_same_term(one: Ballot, other: Ballot) -> bool:
+    return one.round == other.round and one.ring_version == other.ring_version and one.proposer == other.proposer
+
+
+def numbered(term: Ballot, number: int) -> Ballot:
+    return Ballot(term.ring_version, term.round, term.proposer, number)
+
+
+class Tail:
+    def __init__(self, voters: tuple[int, ...]) -> None:
+        self.voters = voters
+        self.promised = NO_BALLOT
+        """The highest term that this voter knows. Its `proposer` is that term's leader."""
+        self.floor = self.last = NO_BALLOT
+        """The ballots of the last entry that was dropped, and of the last entry."""
+        self.entries: list[Entry] = []
+        self.applied = self.stable = 0
+        self.size_bytes = 0
+        self.recent: dict[bytes, bytes] = {}
+        """The latest record of each key that the entries after `applied` write."""
+        self.term_ends: tuple[Ballot, ...] = ()
+        """The last entries of the latest finished terms. They show the fate of an entry that is already dropped."""
+        self.synced = NO_BALLOT
+        self.synced_applied = 0
+        """`last` and `applied` as they were at the last sync of the disk."""
+
+    def after(self, number: int) -> list[Entry]:
+        return self.entries[number - self.floor.step :]
+
+    def entry(self, number: int) -> Entry:
+        return self.entries[number - self.floor.step - 1]
+
+    def ballot_at(self, number: int) -> Ballot:
+        """The ballot of an entry from the floor to the end."""
+        return self.floor if number == self.floor.step else self.entry(number).ballot
+
+    def has(self, ballot: Ballot) -> bool:
+        """True if this tail has the entry `ballot`. A dropped entry is decided, so every leader's matches it."""
+        number = ballot.step
+        if number < self.floor.step:
+            return ballot < self.floor
+        return number <= self.last.step and self.ballot_at(number) == ballot
+
+    def contradicts(self, ballot: Ballot) -> bool:
+        """True if a dropped entry was not decided after all: the group was abandoned, and now exists again."""
+        return ballot.step <= self.floor.step and not self.has(ballot)
+
+    def clear(self) -> None:
+        """Number the entries anew. The tail must be empty."""
+        self.floor = self.last = self.synced = NO_BALLOT
+        self.applied = self.stable = self.synced_applied = 0
+        self.term_ends = ()
+
+    def append(self, entry: Entry) -> None:
+        if not is_same_term(self.last, entry.ballot):
+            self.term_ends = (*self.term_ends, self.last)[-TERM_ENDS_MAX:]
+        self.entries.append(entry)
+        self.last = entry.ballot
+        self.size_bytes += size_of(entry)
+        self.recent.update(entry.records)
+
+    def cut_after(self, number: int) -> None:
+        """Remove the entries after `number`, which a later term has replaced."""
+        self.size_bytes -= sum(map(size_of, self.after(number)))
+        del self.entries[number - self.floor.step :]
+        self.last = self.ballot_at(number)
+        self.term_ends = tuple([end for end in self.term_ends if end.step < number])
+        self.stable = min(self.stable, number)
+        self.set_applied(min(self.applied, number))
+
+    def raise_floor(self, floor: Ballot) -> None:
+        """Drop the entries up to `floor`, which may lie beyond the end."""
+        count = floor.step - self.floor.step
+        self.size_bytes -= sum(map(size_of, self.entries[:count]))
+        del self.entries[:count]
+        self.floor, self.stable = floor, max(self.stable, floor.step)
+        if not self.entries:
+            self.last = floor
+        if self.applied < floor.step:
+            self.set_applied(floor.step)
+
+    def set_applied(self, number: int) -> None:
+        self.applied = number
+        self.recent = self.records(number, self.last.step)
+
+    def records(self, after: int, last: int) -> dict[bytes, bytes]:
+        """The latest record of each key in the entries from `after` + 1 to `last`."""
+        found: dict[bytes, bytes] = {}
+        for entry in self.entries[after - self.floor.step : last - self.floor.step]:
+            found.update(entry.records)
+        return found
+
+    def known_decided(self, floor: Ballot) -> int:
+        """The last entry that is certainly decided, given a leader's `floor` that this tail lacks."""
+        for entry in reversed(self.entries):
+            if is_same_term(entry.ballot, floor):
+                return max(self.stable, entry.ballot.step)
+        return self.stable
+
+    def fate_of(self, ballot: Ballot) -> Fate:
+        """What has become of an entry that this voter made as a leader."""
+        number = ballot.step
+        if number <= self.floor.step:
+            if is_same_term(self.floor, ballot):
+                return Fate.DECIDED
+            for end in self.term_ends:
+                if is_same_term(end, ballot):
+                    return Fate.DECIDED if number <= end.step else Fate.LOST
+            return Fate.LOST if self.floor < ballot or number == self.floor.step else Fate.UNKNOWN
+        if number <= self.stable:
+            return Fate.DECIDED if self.ballot_at(number) == ballot else Fate.LOST
+        return Fate.LOST if self.ballot_at(self.stable) > ballot else Fate.OPEN

@@ -1,0 +1,313 @@
+"""Stores this node's tails, applies their entries to ordinary storage, and makes readers of that storage wait for them.
+
+A tail is one row for its state and one for each entry. They go through the commit queue, so a crash keeps a prefix of
+the changes. An acknowledged write may for a moment be only in tails. So whatever scans or copies the storage of
+`conflicts=none` buckets must first call `when_applied`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import PeerError, StorageError
+from quorate.base.keyspace import ALL_BUCKETS, bucket_name, bucket_of_storage_key, prefix_end
+from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX, REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Space
+from quorate.base.steps import Wait
+from quorate.dynamo.store.records import RecordStore
+from quorate.metadata.view import NodeView
+from quorate.replica.registers.messages import Entry
+from quorate.replica.registers.register_store import RegisterStore
+from quorate.replica.registers.tail import Tail
+from quorate.storage.commit_queue import CommitQueue, no_waiter
+from quorate.storage.documents import load_number, opened, save_number, sealed
+from quorate.values.pages.layout import may_be_paged, roots_in
+from quorate.values.registers.register_types import Ballot
+
+log: Final = logging.getLogger(__name__)
+
+PREFIX: Final = b"tail "
+FORGOT_KEY: Final = b"forgotten tails"
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_state: Final = msgspec.msgpack.Decoder(tuple[Ballot, Ballot, int]).decode
+_decode_entry: Final = msgspec.msgpack.Decoder(Entry).decode
+
+
+class _Reader:
+    """Waits until some tails are applied as far as they reached when it arrived."""
+
+    def __init__(self, ends: dict[Tail, int], then: Callable[[bool], None], ends_ms: float) -> None:
+        self.ends = ends
+        self.then = then
+        self.ends_ms = ends_ms
+
+
+class TailStore:
+    """All tails of one node. Its methods change a tail in memory and queue the same change for the disk."""
+
+    def __init__(
+        self, ports: Ports, view: NodeView, commits: CommitQueue, records: RecordStore, registers: RegisterStore
+    ) -> None:
+        self._ports = ports
+        self._view = view
+        self._commits = commits
+        self._records = records
+        self._registers = registers
+        self.tails: dict[tuple[int, ...], Tail] = {}
+        self.busy: dict[Tail, None] = {}
+        """The tails that have entries."""
+        self.readers: list[_Reader] = []
+        self.damaged = False
+        self.forgot = 0
+        """This node may have lost entries that it accepted under ring versions up to this one; 0 if it has not."""
+        self.is_being_copied = False
+        """True from the moment at which a backup begins to copy this store until transactions resume."""
+        self.on_awaited: Callable[[Tail], None] = lambda tail: None
+        """Called with each tail for which a reader begins to wait."""
+        self.on_gap: Callable[[], None] = lambda: None
+        """Called when a tail skips entries that this node never applied."""
+        self.on_applied: Callable[[Tail, bytes, bytes], None] = lambda tail, key, body: None
+        """Called with each record that is applied, if the cluster has several regions."""
+        self.on_forgot: Callable[[], None] = lambda: None
+        self._failure = ""
+        """Why the last attempt to apply entries has failed, or empty."""
+        self._load()
+
+    def _load(self) -> None:
+        engine = self._ports.engine
+        self.forgot = load_number(engine, FORGOT_KEY, self._view.version) or 0
+        applied: dict[Tail, int] = {}
+        for key, stored in list(engine.scan(Space.META, PREFIX, prefix_end(PREFIX))):
+            name, _, number = key[len(PREFIX) :].partition(b" ")
+            tail, raw = self.of(tuple([int(one) for one in name.split(b",")])), opened(stored)
+            if raw is None or (number and int(number) != tail.last.step + 1):
+                self.damaged = True
+                self._commits.put_meta(key, None)
+            elif number:
+                tail.append(_decode_entry(raw))
+                self.busy[tail] = None
+            else:
+                tail.promised, floor, applied[tail] = _decode_state(raw)
+                tail.raise_floor(floor)
+        for tail, last in applied.items():
+            tail.set_applied(min(last, tail.last.step))
+            tail.stable = tail.applied
+        if self.damaged:
+            log.error("the log of a replica group is damaged: this node does not vote until it has learned again")
+
+    def of(self, voters: tuple[int, ...]) -> Tail:
+        tail = self.tails.get(voters)
+        if tail is None:
+            tail = self.tails[voters] = Tail(voters)
+        return tail
+
+    def remembers(self, tail: Tail) -> bool:
+        """False if this node may have lost entries of `tail`, and has accepted no leader's whole tail since."""
+        return not self.forgot or tail.last.ring_version > self.forgot
+
+    def may_lack(self, key: bytes) -> bool:
+        """True if this node may have lost a write of `key` that is still only in the other voters' tails."""
+        placement = self._view.placement_of(key)
+        if not placement.coordinates or not self._view.bucket_of(key).serialised:
+            return False
+        return not self.remembers(self.of(tuple(sorted(placement.read_replicas))))
+
+    def set_forgot(self, version: int) -> None:
+        """Raises `StorageError`."""
+        save_number(self._ports.engine, FORGOT_KEY, version or None)
+        self.forgot = version
+        self.on_forgot()
+
+    # --- changes ---
+
+    def promise(self, tail: Tail, term: Ballot) -> None:
+        tail.promised = term
+        self._save(tail)
+
+    def append(self, tail: Tail, entry: Entry) -> None:
+        tail.append(entry)
+        self.busy[tail] = None
+        self._commits.put_meta(_row(tail, entry.ballot.step), sealed(_encode(entry)))
+        if entry.has_transaction:
+            for key, body in entry.records.items():
+                self._registers.note_trace(key, body)
+
+    def accept(self, tail: Tail, previous: Ballot, entries: list[Entry]) -> None:
+        """Make `entries` follow `previous`. If the tail lacks that entry, it must be the leader's floor."""
+        dropped = [one.ballot for one in entries[: max(0, tail.floor.step - previous.step)]]
+        if tail.contradicts(previous) or any(map(tail.contradicts, dropped)):
+            self._drop_up_to(tail, tail.last)
+            tail.clear()
+        if not tail.has(previous):
+            self.apply(tail, tail.known_decided(previous))
+            self.fail_readers(tail)  # The entries that they wait for are dropped, and may have been decided.
+            self._cut_after(tail, min(tail.applied, previous.step))
+            self.on_gap()
+            self._drop_up_to(tail, previous)
+        for entry in entries:
+            if not tail.has(entry.ballot):
+                if entry.ballot.step <= tail.last.step:
+                    self._cut_after(tail, entry.ballot.step - 1)
+                self.append(tail, entry)
+
+    def _cut_after(self, tail: Tail, last: int) -> None:
+        for number in range(last + 1, tail.last.step + 1):
+            self._commits.put_meta(_row(tail, number), None)
+        tail.cut_after(last)
+
+    def raise_floor(self, tail: Tail, floor: Ballot) -> None:
+        """Apply and drop the entries up to `floor`, which must be one of them."""
+        if floor.step > tail.floor.step:
+            self.apply(tail, floor.step)
+            self._drop_up_to(tail, floor)
+
+    def abandon(self, tail: Tail) -> None:
+        """Drop all entries of a group that no longer exists. Its successors have the decided ones.
+
+        A node that was removed as lost keeps its last writes, and hands them over with its records. It leaves out the
+        buckets in which a transaction may be undecided.
+        """
+        self.apply(tail, tail.last.step if len(tail.voters) == 1 else tail.stable)
+        if not self._view.is_member:
+            doubtful = [key for entry in tail.after(tail.applied) if entry.has_transaction for key in entry.records]
+            self.apply(tail, tail.last.step, frozenset(map(bucket_of_storage_key, doubtful)))
+        self._drop_up_to(tail, tail.last)
+        self.wake_readers()
+
+    def _drop_up_to(self, tail: Tail, floor: Ballot) -> None:
+        for number in range(tail.floor.step + 1, min(floor.step, tail.last.step) + 1):
+            self._commits.put_meta(_row(tail, number), None)
+        tail.raise_floor(floor)
+        if not tail.entries:
+            self.busy.pop(tail, None)
+        self._save(tail)
+
+    def apply(self, tail: Tail, last: int, left_out: frozenset[bytes] = frozenset()) -> None:
+        """Store each key's latest record among the entries up to `last`, except in the buckets `left_out`.
+
+        If the disk fails, the entries do not count as applied, or the leader could drop a write that few have stored.
+        """
+        if last <= tail.applied:
+            return
+        view, failure = self._view, ""
+        for key, body in tail.records(tail.applied, last).items():
+            try:
+                if (view.has_bucket_epochs and view.discards(key)) or (
+                    left_out and bucket_of_storage_key(key) in left_out
+                ):
+                    continue
+                bucket = view.bucket_of(key)
+                if bucket.serialised:
+                    self._registers.apply(key, body)
+                else:  # The bucket was converted while this write was in flight.
+                    self._records.merge(key, body, bucket.last_write_wins, False, no_waiter, None)
+            except StorageError as error:
+                failure = str(error)
+            except PeerError as error:
+                log.error("cannot store a decided write; another replica restores it (key %r): %s", key, error)
+                self.on_gap()
+            if view.region_of:
+                self.on_applied(tail, key, body)
+        tail.stable = max(tail.stable, last)
+        if failure:
+            if failure != self._failure:
+                log.error("cannot store decided writes, which stay in the log of their replica group: %s", failure)
+            self.on_gap()
+        else:
+            tail.set_applied(last)
+            self._save(tail)
+        self._failure = failure
+
+    def sync(self, tail: Tail, then: Callable[[], None]) -> None:
+        """Sync the disk, note how much of `tail` it now has, and call `then`, unless the disk fails."""
+        self._commits.wait(True, _on_synced, (tail, tail.last, tail.applied, then))
+
+    def _save(self, tail: Tail) -> None:
+        self._commits.put_meta(_name(tail), sealed(_encode((tail.promised, tail.floor, tail.applied))))
+        self._commits.wait(False, no_waiter, None)
+
+    # --- readers of the storage ---
+
+    def has_key(self, key: bytes) -> bool:
+        """True if a tail has a record of this storage key that is not applied yet."""
+        for tail in self.busy:  # noqa: SIM110 - a generator is slower
+            if key in tail.recent:
+                return True
+        return False
+
+    def roots(self, key: bytes) -> list[bytes]:
+        """The trees of pages that the tails' records of `key` refer to."""
+        bodies = [entry.records.get(key, b"") for tail in self.busy for entry in tail.entries]
+        return [root for body in bodies if body and may_be_paged(body) for root in roots_in(body)]
+
+    def when_applied(self, bucket: bytes, then: Callable[[bool], None]) -> None:
+        """Call `then(True)` when storage has every write of `bucket` (or `ALL_BUCKETS`) that this node has accepted by
+        now. That is usually at once. Calls `then(False)` if a group has no leader or majority for too long."""
+        name = bucket_name(bucket)
+
+        def is_wanted(key: bytes) -> bool:
+            return bucket == ALL_BUCKETS or bucket_name(bucket_of_storage_key(key)) == name
+
+        self._wait([tail for tail in self.busy if any(map(is_wanted, tail.recent))], then)
+
+    def when_key_applied(self, key: bytes, then: Callable[[bool], None]) -> None:
+        self._wait([tail for tail in self.busy if key in tail.recent], then)
+
+    def applied(self, bucket: bytes) -> Wait[bool]:
+        return Wait(partial(self.when_applied, bucket))
+
+    def _wait(self, tails: list[Tail], then: Callable[[bool], None]) -> None:
+        for tail in tails:
+            self.apply(tail, tail.stable)
+        ends = {tail: tail.last.step for tail in tails if tail.recent}
+        if not ends or len(self.readers) >= IN_FLIGHT_REQUESTS_MAX:
+            then(not ends)
+            return
+        self.readers.append(_Reader(ends, then, self._ports.clock.monotonic_ms() + REQUEST_TIMEOUT_DEFAULT_MS))
+        for tail in ends:
+            self.on_awaited(tail)
+
+    def is_awaited(self, tail: Tail) -> bool:
+        return any(tail in reader.ends for reader in self.readers)
+
+    def fail_readers(self, tail: Tail) -> None:
+        for reader in self.readers:
+            if tail in reader.ends:
+                reader.ends_ms = 0.0
+        self.wake_readers()
+
+    def wake_readers(self) -> None:
+        """Apply what readers wait for, as far as it is stable, and answer those that are done or out of time."""
+        now_ms, waiting = self._ports.clock.monotonic_ms(), []
+        for reader in self.readers:
+            for tail, end in list(reader.ends.items()):
+                if tail.stable >= min(end, tail.last.step):
+                    self.apply(tail, tail.stable)
+                if tail.applied >= min(end, tail.last.step):
+                    del reader.ends[tail]
+            if reader.ends and now_ms < reader.ends_ms:
+                waiting.append(reader)
+            else:
+                self._ports.scheduler.call_soon(partial(reader.then, not reader.ends))
+        self.readers = waiting
+
+
+def _on_synced(state: tuple[Tail, Ballot, int, Callable[[], None]], durable: bool) -> None:
+    tail, last, applied, then = state
+    if durable:
+        tail.synced, tail.synced_applied = max(tail.synced, last), max(tail.synced_applied, applied)
+        then()
+
+
+def _name(tail: Tail) -> bytes:
+    return PREFIX + b",".join([b"%d" % voter for voter in tail.voters])
+
+
+def _row(tail: Tail, number: int) -> bytes:
+    return b"%b %020d" % (_name(tail), number)

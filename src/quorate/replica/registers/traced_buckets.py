@@ -1,0 +1,80 @@
+"""Notes the buckets in which this node has stored a *trace*, the flag that multi-key transactions leave
+(`values.transactions.traces`).
+
+A bucket's note is written in the same batch as its first record with a trace. It stays until the whole bucket is
+dropped (`metadata.bucket_epochs`). So it outlives tombstones, and `quorate force` needs no scan.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from quorate.base.keyspace import bucket_epoch_of
+from quorate.base.ports import Engine, Space
+from quorate.metadata.view import NodeView
+from quorate.storage.commit_queue import CommitQueue
+from quorate.storage.documents import opened, sealed
+from quorate.values.transactions.traces import TRACED_BUCKETS_MAX, Traces
+
+TRACES_KEY: Final = b"traced buckets"
+
+
+class TracedBuckets:
+    def __init__(self, engine: Engine, commits: CommitQueue, view: NodeView) -> None:
+        """Load the stored notes. Raises `StorageError`."""
+        self._commits = commits
+        self._view = view
+        stored = engine.get(Space.META, TRACES_KEY)
+        # If the notes are damaged, assume that every bucket has had transactions.
+        found = Traces() if stored is None else Traces({}, view.version + 1)
+        if stored is not None and (document := opened(stored)) is not None:
+            found = msgspec.msgpack.decode(document, type=Traces)
+        self._buckets, self._all_before = found.buckets, found.all_before
+        self.on_ring()
+
+    def traces(self) -> Traces:
+        is_dropped = self._view.bucket_epochs.is_dropped
+        return Traces({one: trace for one, trace in self._buckets.items() if not is_dropped(one)}, self._all_before)
+
+    def may_have(self, bucket: bytes) -> bool:
+        """True if `bucket`, a name that includes the bucket's epoch, may have had multi-key transactions."""
+        noted = bucket in self._buckets or bucket_epoch_of(bucket) < self._all_before
+        return noted and not self._view.bucket_epochs.is_dropped(bucket)
+
+    def may_have_any(self) -> bool:
+        return bool(self.traces().buckets or self._all_before)
+
+    def note(self, key: bytes, trace: int) -> None:
+        """Note the bucket of `key`, whose record is being stored with this trace."""
+        bucket = key[3 : 3 + key[2]]
+        known = self._buckets.get(bucket, 0)
+        if trace & ~known and bucket_epoch_of(bucket) >= self._all_before:
+            self._buckets[bucket] = known | trace
+            self._save()
+
+    def note_all_before(self, id: int) -> None:
+        """Note that every bucket whose epoch (`metadata.bucket_epochs`) is below `id` may have any trace."""
+        if id > self._all_before:
+            self._all_before = id
+            self._save()
+
+    def on_ring(self) -> None:
+        """Note the buckets that may have had transactions under an older release, which left no traces. The ring lists
+        those buckets."""
+        migration = self._view.metadata.migration
+        if migration is msgspec.UNSET:
+            return
+        before = self.traces()
+        self._buckets = {**self._buckets, **migration.untraced.buckets}
+        self._all_before = max(self._all_before, migration.untraced.all_before)
+        if self.traces() != before:
+            self._save()
+
+    def _save(self) -> None:
+        self._buckets = self.traces().buckets
+        if len(self._buckets) > TRACED_BUCKETS_MAX:
+            self._buckets, self._all_before = {}, self._view.version + 1
+        self._commits.put_meta(TRACES_KEY, sealed(msgspec.msgpack.encode(Traces(self._buckets, self._all_before))))
+        self._commits.wait(False, lambda argument, durable: None, None)

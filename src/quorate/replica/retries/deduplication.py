@@ -1,0 +1,176 @@
+"""Keeps a late retry from restoring a replaced put, after the record has forgotten the put's id.
+
+A later *attempt* at a put (a retry, or a `values.plain.second_round`) can wait on one side of a partition, while the
+other side replaces the first attempt. The replacing write *ends* the put: it lists the put's id, or a hash of it called
+its *name*, in `Sibling.ended`, which hides other attempts. But that list is short, and later writes push the id out.
+
+So each node that stores such a write also stores *deduplication entries*, outside the record (`deduplication_store`).
+If a later attempt appears beside a full list, the nodes are asked for entries about it
+(`node.common.parts.late_attempts`). Its name then goes back into the list, and hides the attempt.
+
+Rejected: an unbounded list, which every write would store and send; refusing the retry, because every partition would
+then fail the puts in flight.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.limits import ENDED_MAX, READ_OPERATIONS_MIN
+from quorate.dynamo.versions.record_types import BLIND, TOMBSTONE, Record, RecordHead, Sibling, VersionVector
+from quorate.dynamo.versions.version_vectors import covers, writes_after
+from quorate.replica.retries.messages import DeduplicationEntry
+from quorate.values.versions.algebra import resolve_last_write_wins
+from quorate.values.versions.attempts import (
+    has_ended,
+    is_derived,
+    is_later_attempt,
+    name_of_operation,
+    name_of_put,
+    representatives,
+)
+from quorate.values.versions.losers import LOSER
+from quorate.values.versions.retention import is_time, may_have_dropped
+
+LookUp = Callable[[int], list[DeduplicationEntry]]
+"""Returns the deduplication entries for an operation id of one key."""
+
+_NOTHING: Final = Record({}, [])
+_decode_head: Final = msgspec.msgpack.Decoder(RecordHead).decode
+
+
+def has_list(siblings: list[Sibling]) -> bool:
+    for sibling in siblings:  # noqa: SIM110 - as in `version_vectors`
+        if sibling.ended:
+            return True
+    return False
+
+
+def siblings_in(body: bytes) -> list[Sibling]:
+    """The siblings of an encoded record, without decoding its elements. Empty if it is unreadable."""
+    if _has_no_siblings(body):
+        return []
+    try:
+        return _decode_head(body).siblings
+    except msgspec.DecodeError:
+        return []
+
+
+def new_entries(old: Record | None, new: Record) -> list[DeduplicationEntry]:
+    """The deduplication entries for the operations that `new` lists as ended, and `old` did not.
+
+    An entry uses the full id if `old` has it, because 40-bit names would collide among all the writes to a busy key.
+    """
+    before = old or _NOTHING
+    changed = [one for one in new.siblings if one.ended and one not in before.siblings]
+    if not changed:
+        return []
+    known = {0, LOSER}
+    for sibling in before.siblings:
+        known.update([entry for entry in sibling.ended if entry != sibling.operation])
+    ids = {name_of_operation(one.operation): one.operation for one in before.siblings if one.operation}
+    entries: list[DeduplicationEntry] = []
+    for sibling in changed:
+        operations = [ids.get(entry, entry) for entry in sibling.ended if entry not in known and not is_time(entry)]
+        if len(before.siblings) > READ_OPERATIONS_MIN:
+            operations += _without_room(before, new, sibling)
+        entries += [
+            (one, sibling.actor, sibling.counter, sibling.time) for one in operations if one != sibling.operation
+        ]
+    return entries
+
+
+def _without_room(old: Record, new: Record, write: Sibling) -> list[int]:
+    """The ids of the puts that `write` has read and replaced, or an empty list if they all fit into `write.ended`."""
+    is_blind = write.kind != TOMBSTONE and write.kind & BLIND and not write.origin
+    is_next = writes_after(new.clock, old.clock) == 1 and not covers(old.clock, write.actor, write.counter)
+    if is_blind or not is_next or not may_have_dropped(write.ended):
+        return []
+    standing = {name_of_put(one) for one in new.siblings}
+    replaced = [name for name in map(name_of_put, old.siblings) if name not in standing]
+    return replaced if len(replaced) > READ_OPERATIONS_MIN else []
+
+
+def attempts_in_doubt(record: Record) -> list[Sibling]:
+    """The retried writes in `record` that may already have been replaced, because another sibling's `ended` list is
+    full and may have dropped their ids."""
+    siblings = record.siblings
+    if len(siblings) < 2:
+        return []
+    full = {one.operation for one in siblings if may_have_dropped(one.ended)}
+    later = [one for one in siblings if is_later_attempt(one) and len(full) > (one.operation in full)]
+    unlisted = [one for one in later if not has_ended(record, one.operation)]
+    if len(unlisted) == len(later):
+        return later
+    # An attempt is still in doubt if readers see it, which happens if only a last-write-wins loser lists it as ended.
+    shown = {one.operation for one in representatives(siblings)}
+    return [one for one in later if one in unlisted or one.operation in shown]
+
+
+def may_have_dropped_since(earlier: tuple[int, ...], ended: tuple[int, ...]) -> bool:
+    """True if an entry that was added to the list `ended` since its state `earlier` may already have been pushed out.
+
+    A merge can reorder entries, so to be safe this is True once the new entries fill half of the available room.
+    """
+    if not may_have_dropped(ended):
+        return False
+    room = max(READ_OPERATIONS_MIN, ENDED_MAX - len([one for one in ended if not is_derived(one)]))
+    return len(set(ended).difference(earlier)) >= room // 2
+
+
+def covered(entries: list[DeduplicationEntry], clock: VersionVector) -> list[DeduplicationEntry]:
+    """The entries whose replacing write is covered by `clock`. The others would hide a value before its replacement has
+    arrived."""
+    return [one for one in entries if covers(clock, one[1], one[2])]
+
+
+def with_names_restored(record: Record, look_up: LookUp, last_write_wins: bool) -> Record:
+    """Put the ids that deduplication entries report as ended back into the full `ended` lists of `record`.
+
+    It is unknown which sibling descends from the ending write, so every sibling at least as new gets the id's hash.
+    Returns the same object if nothing changes.
+    """
+    ended_at: dict[int, int] = {}
+    for attempt in attempts_in_doubt(record):
+        if entries := covered(look_up(attempt.operation), record.clock):
+            ended_at[attempt.operation] = min([one[3] for one in entries])
+    if not ended_at:
+        return record
+    siblings = [_naming(one, ended_at) for one in record.siblings]
+    if siblings == record.siblings:
+        return record
+    restored = Record(record.clock, siblings, record.elements)
+    if not last_write_wins:
+        return restored
+    # Hiding an attempt may change which sibling wins under last-write-wins, so check the result again.
+    return with_names_restored(resolve_last_write_wins(restored, True), look_up, True)
+
+
+def _naming(sibling: Sibling, ended_at: dict[int, int]) -> Sibling:
+    ended = sibling.ended
+    if sibling.operation in ended_at or not may_have_dropped(ended):
+        return sibling
+    names = [name_of_operation(one) for one, at in ended_at.items() if at <= sibling.time]
+    names = [name for name in names if name not in ended]
+    if names and is_time(ended[-1]):
+        names.append(ended[-1])  # The time of the last retry must stay last (`values.versions.retention`).
+    return replace(sibling, ended=(*ended, *names))
+
+
+def _has_no_siblings(body: bytes) -> bool:
+    """True if the encoded record has no siblings. Faster than decoding, which must skip all elements of a collection.
+
+    In msgpack, 0x80 to 0x8F begin a small map, 0xCC to 0xCF an integer of 1 to 8 bytes, and 0x90 is an empty list.
+    """
+    if len(body) < 3 or not 0x80 <= body[1] <= 0x8F:
+        return False
+    at = 2
+    for _ in range(2 * (body[1] - 0x80)):
+        if at >= len(body) or not (body[at] < 0x80 or 0xCC <= body[at] <= 0xCF):
+            return False
+        at += 1 if body[at] < 0x80 else 1 + (1 << (body[at] - 0xCC))
+    return at < len(body) and body[at] == 0x90

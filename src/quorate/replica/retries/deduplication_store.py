@@ -1,0 +1,110 @@
+"""Stores *deduplication entries*. Each says that the write with some id was replaced, so that a late retry of it does
+not bring its value back (`deduplication`).
+
+It also lists the keys with *in-doubt attempts*: retries whose write may have been replaced. Both are rows of the META
+space, written in the same batch as their record.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from xxhash import xxh3_64_intdigest
+
+from quorate.base.keyspace import prefix_end
+from quorate.base.ports import Engine, Space
+from quorate.dynamo.versions.record_types import Record
+from quorate.replica.retries.deduplication import attempts_in_doubt, new_entries, with_names_restored
+from quorate.replica.retries.messages import DeduplicationEntry
+from quorate.storage.commit_queue import CommitQueue, no_waiter
+from quorate.storage.documents import opened, sealed
+from quorate.values.versions.attempts import name_of_operation
+
+ENTRY_ROWS: Final = b"\xffe"
+"""The prefix of an entry's row. The key's hash and the operation id follow. The first byte, 0xff, makes backups include
+the row."""
+IN_DOUBT: Final = b"attempts_in_doubt "
+"""The prefix of a row that lists a storage key as having in-doubt attempts."""
+
+_NAME: Final = struct.Struct(">QQ")
+_WRITE: Final = struct.Struct(">QQQ")
+
+
+def _row(key: bytes, operation: int) -> bytes:
+    return ENTRY_ROWS + _NAME.pack(xxh3_64_intdigest(key), operation)
+
+
+def entries_in(read: Callable[[bytes], bytes | None], key: bytes, operation: int) -> list[DeduplicationEntry]:
+    """The undamaged entries for `operation`, stored under the id or its hash. `read` looks up one META row."""
+    found: list[DeduplicationEntry] = []
+    for entry in (operation, name_of_operation(operation)):
+        if document := opened(read(_row(key, entry)) or b""):
+            actor, counter, time = _WRITE.unpack(document)
+            found.append((operation, actor, counter, time))
+    return found
+
+
+class DeduplicationStore:
+    """One node's deduplication entries. Methods that read may raise `StorageError`."""
+
+    def __init__(self, engine: Engine, commits: CommitQueue) -> None:
+        self._engine = engine
+        self._commits = commits
+        self.on_key_in_doubt: Callable[[], None] = lambda: None
+        """Called when a key is added to `keys_in_doubt`."""
+
+    def note(self, key: bytes, old: Record | None, new: Record, is_hint: bool = False) -> None:
+        """Queue an entry for each write that `new` lists as replaced and `old` did not. Call this before writing `new`,
+        so that both go into one batch."""
+        if old is not None and old.siblings == new.siblings:
+            return
+        self._queue(key, new_entries(old, new))
+        if not is_hint and attempts_in_doubt(new):
+            self._commits.put_meta(IN_DOUBT + key, b"1")
+            self.on_key_in_doubt()
+
+    def add(self, key: bytes, entries: list[DeduplicationEntry]) -> None:
+        self._queue(key, entries)
+        self._commits.wait(False, no_waiter, None)
+
+    def _queue(self, key: bytes, entries: list[DeduplicationEntry]) -> None:
+        for operation, actor, counter, time in entries:
+            self._commits.put_meta(_row(key, operation), sealed(_WRITE.pack(actor, counter, time)))
+
+    def of(self, key: bytes, operation: int) -> list[DeduplicationEntry]:
+        return entries_in(self._commits.get_meta, key, operation)
+
+    def applied(self, key: bytes, record: Record, last_write_wins: bool) -> Record:
+        """Return `record` with its stale retries hidden: those whose write was replaced, according to this node's
+        entries."""
+        if len(record.siblings) < 2:
+            return record
+        return with_names_restored(record, partial(self.of, key), last_write_wins)
+
+    def keys_in_doubt(self, start: bytes, limit: int) -> list[bytes]:
+        self._commits.flush()
+        rows = self._engine.scan(Space.META, IN_DOUBT + start, prefix_end(IN_DOUBT))
+        return [row[len(IN_DOUBT) :] for row, _ in islice(rows, limit)]
+
+    def clear_in_doubt(self, key: bytes) -> None:
+        self._commits.put_meta(IN_DOUBT + key, None)
+        self._commits.wait(False, no_waiter, None)
+
+    def is_empty(self) -> bool:
+        return next(iter(self._engine.scan(Space.META, ENTRY_ROWS, prefix_end(ENTRY_ROWS))), None) is None
+
+    def remove_older(self, time: int, start: bytes, limit: int) -> bytes:
+        """Scan `limit` rows from `start`, and remove the entries older than the HLC `time`. Returns the next `start`,
+        or b"" at the end."""
+        self._commits.flush()
+        rows = list(islice(self._engine.scan(Space.META, start, prefix_end(ENTRY_ROWS)), limit))
+        for row, stored in rows:
+            document = opened(stored)
+            if not document or _WRITE.unpack(document)[2] < time:
+                self._commits.put_meta(row, None)
+        self._commits.flush()
+        return rows[-1][0] + b"\0" if len(rows) == limit else b""

@@ -1,0 +1,215 @@
+"""Remembers the operation ids of the writes that this node has stored recently, to judge retries.
+
+A record forgets a write's id soon after the write is replaced. Applying that write again would undo later ones. So a
+retry that the record does not recognise is applied only with one of these proofs that no attempt is in the key's
+history:
+- The record shows the id of every write in its history, or of every write after the retry's context.
+- This node has stored every version of the key since the first attempt was sent, and none had the id.
+- The key's latest write is older than the first attempt, by more than the clock skew.
+
+A *register*, a key of a `conflicts=none` bucket, lists its latest ids itself. Without proof, the outcome is unknown.
+The ids are kept in memory, in a new and an old table of bounded size. A restart or a full table shortens the time that
+they cover, which only makes "unknown" more likely.
+
+Rejected: storing the ids and their times in each record, which would enlarge every put of the Python client.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import Any, Final
+
+from xxhash import xxh3_64_intdigest
+
+from quorate.base.limits import REGISTER_OPERATIONS_MAX
+from quorate.base.ports import Clock
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record import TOMBSTONE, Record, VersionVector
+from quorate.dynamo.versions.version_vectors import end_of_block, writes_after
+from quorate.values.plain.operations import AGE_ASSUMED, age_of, shows
+from quorate.values.requests import FIRST_ATTEMPT, PutRequest
+from quorate.values.versions.attempts import has_ended, is_derived
+from quorate.values.versions.contexts import context_of
+
+GENERATION_ENTRIES_MAX: Final = 32_768
+"""The size of each of the two tables. Together they take about 7 MB."""
+
+_hash: Final[Callable[..., Any]] = xxh3_64_intdigest  # With `int`, compiled code would convert each hash twice.
+_DELETE: Final = 1
+_UNLISTED: Final = 2
+"""Two values that take the place of a value's digest. `_DELETE` marks a delete, and `_UNLISTED` a write whose id a
+register no longer lists."""
+
+
+class RecentOperations:
+    """One node's memory of recent operation ids, and of the keys for which it may have missed some."""
+
+    def __init__(self, clock: Clock, store_is_empty: bool, skew_ms: int, grace_ms: int) -> None:
+        self._clock = clock
+        self._skew_ms = skew_ms
+        self._grace_ms = grace_ms
+        self._ids: dict[Any, Any] = {}
+        """Maps hash(key, operation id) to the digest of the written value. The digest is negated for a register's
+        write, which consensus may not have accepted."""
+        self._older_ids: dict[Any, Any] = {}
+        self._gaps: dict[int, float] = {}
+        """Maps a key's hash to the time of its last *gap*: a merge that covered a write which this node never stored,
+        so that its id is unknown here."""
+        self._older_gaps: dict[int, float] = {}
+        self._began_ms = clock.monotonic_ms()
+        """The monotonic time at which the newer tables, `_ids` and `_gaps`, were started."""
+        self._complete_since_ms = -inf if store_is_empty else self._began_ms
+
+    def note(self, key: bytes, operation: int, value: bytes, delete: bool) -> None:
+        """Remember that this node stores a write with this id."""
+        self._remember(key, operation, _DELETE if delete else _hash(value))
+
+    def _remember(self, key: bytes, operation: int, value_digest: Any) -> None:
+        self._ids[_hash(key, operation)] = value_digest
+        if len(self._ids) >= GENERATION_ENTRIES_MAX:
+            self._rotate_tables()
+
+    def note_siblings(self, key: bytes, record: Record) -> None:
+        """Remember the ids of the siblings in `record`, which this node stores."""
+        for sibling in record.siblings:
+            if operation := sibling.operation:
+                self.note(key, operation, sibling.value, sibling.kind == TOMBSTONE)
+
+    def note_merged(self, key: bytes, known: VersionVector, theirs: Record) -> None:
+        """Remember the ids in `theirs`, which is merged into a record with the clock `known`. Also note if `theirs`
+        covers overwritten writes whose ids this node will never see."""
+        self.note_siblings(key, theirs)
+        if _hides_writes(theirs, known):
+            self._note_gap(key)
+
+    def note_register(self, key: bytes, listed: tuple[int, ...], record: Record, operations: tuple[int, ...]) -> None:
+        """Remember the ids in a register's new state. `operations` is its new list of ids, and `listed` its previous
+        one."""
+        if len(operations) == REGISTER_OPERATIONS_MAX:
+            if operations[0] in listed:
+                self.note_unlisted(key, listed[: listed.index(operations[0])])
+            else:
+                self._note_gap(key)
+        for sibling in record.siblings:
+            if sibling.operation:
+                self._remember(key, sibling.operation, -_digest(sibling.value, sibling.kind == TOMBSTONE))
+
+    def note_unlisted(self, key: bytes, operations: tuple[int, ...]) -> None:
+        """Remember ids that a register has stopped listing."""
+        for operation in operations:
+            self._remember(key, operation, _UNLISTED)
+
+    def _note_gap(self, key: bytes) -> None:
+        self._gaps[_hash(key)] = self._clock.monotonic_ms()
+        if len(self._gaps) >= GENERATION_ENTRIES_MAX:
+            self._rotate_tables()
+
+    def _rotate_tables(self) -> None:
+        if self._older_ids or self._older_gaps:
+            self._complete_since_ms = self._began_ms
+        self._older_ids, self._older_gaps = self._ids, self._gaps
+        self._ids, self._gaps = {}, {}
+        self._began_ms = self._clock.monotonic_ms()
+
+    def _value_digest(self, key: bytes, operation: int) -> int:
+        name = _hash(key, operation)
+        found: int = self._ids.get(name, 0) or self._older_ids.get(name, 0)
+        return found
+
+    def has_proposed(self, key: bytes, request: PutRequest) -> bool:
+        """True if this node has stored a register with the same write: the same id and the same value."""
+        found = self._value_digest(key, request.operation)
+        return found < 0 and -found == _digest(request.value, request.delete)
+
+    def was_replaced(self, key: bytes, record: Record | None, request: PutRequest) -> bool:
+        """True if this node has stored a write with the id and value of `request`, and that write has been replaced
+        since.
+
+        Returns False if `request` is flagged as a retry and `record` lists its id, because the record alone decides
+        that case.
+        """
+        found = self._value_digest(key, request.operation)
+        if found <= 0 or found != _digest(request.value, request.delete):
+            return False
+        if record is not None and has_ended(record, request.operation):
+            return not request.repeated
+        return not shows(record, request.operation)
+
+    def cannot_compare(self, key: bytes, record: Record | None, listed: tuple[int, ...], request: PutRequest) -> bool:
+        """True if `request` has the id of a replaced write, and may have had the same value, but is not flagged as a
+        retry.
+
+        It may then be a retry that was already applied, or a different write that wrongly reuses the id. `listed` holds
+        the ids that a `conflicts=none` key lists.
+        """
+        operation = request.operation
+        if request.repeated or record is None:
+            return False
+        is_replaced = has_ended(record, operation) or (operation in listed and not shows(record, operation))
+        if not is_replaced:
+            return False
+        return abs(self._value_digest(key, operation)) in (0, _UNLISTED, _digest(request.value, request.delete))
+
+    def may_be_forgotten(self, key: bytes, record: Record | None, request: PutRequest, waited_ms: float) -> bool:
+        """True if an earlier attempt at the retry `request` may have been applied and replaced, although `record` no
+        longer lists its id. `waited_ms` is how much of the request's timeout has passed."""
+        if shows(record, request.operation):
+            return False
+        if self._value_digest(key, request.operation):
+            # This node has stored a write with this id: with another value, or while the bucket had `conflicts=none`.
+            return True
+        seen = request.context.clock if request.context is not None else {}
+        hides = record is not None and _hides_writes(record, seen) and not _names_every_write(record)
+        return self._lacks_proof(key, record, request, waited_ms, hides)
+
+    def register_may_have_forgotten(
+        self, key: bytes, record: Record | None, operations: tuple[int, ...], request: PutRequest, waited_ms: float
+    ) -> bool:
+        """Like `may_be_forgotten`, for a register that lists the ids `operations`. It also checks requests that are not
+        flagged as retries."""
+        if request.operation in operations or shows(record, request.operation):
+            return False
+        hides = len(operations) == REGISTER_OPERATIONS_MAX
+        if hides and record is not None and request.context is not None and request.context.clock:
+            hides = writes_after(record.clock, request.context.clock) > REGISTER_OPERATIONS_MAX
+        if self._value_digest(key, request.operation) > 0:
+            return True
+        return request.repeated and self._lacks_proof(key, record, request, waited_ms, hides)
+
+    def _lacks_proof(
+        self, key: bytes, record: Record | None, request: PutRequest, waited_ms: float, hides_writes: bool
+    ) -> bool:
+        if request.age_ms == FIRST_ATTEMPT:
+            return False
+        age_ms = age_of(request) + waited_ms
+        if self._grace_ms <= request.age_ms < AGE_ASSUMED:
+            # The first attempt is so old that the key may have been deleted since, and its tombstone purged.
+            return True
+        if not hides_writes:
+            return False
+        name = _hash(key)
+        complete_since_ms = max(self._complete_since_ms, self._gaps.get(name, self._older_gaps.get(name, -inf)))
+        if complete_since_ms == -inf or complete_since_ms < self._clock.monotonic_ms() - age_ms:
+            return False
+        return (context_of(record).time >> LOGICAL_BITS) + self._skew_ms >= self._clock.wall_ms() - age_ms
+
+
+def _digest(value: bytes, delete: bool) -> int:
+    return _DELETE if delete else xxh3_64_intdigest(value)
+
+
+def _names_every_write(record: Record) -> bool:
+    """True if every write in the history of `record` is either a sibling or listed by its id as replaced."""
+    replaced = {operation for sibling in record.siblings for operation in sibling.ended if not is_derived(operation)}
+    replaced -= {sibling.operation for sibling in record.siblings}
+    return writes_after(record.clock, {}) == len(record.siblings) + len(replaced)
+
+
+def _hides_writes(record: Record, known: VersionVector) -> bool:
+    """True if `record` covers a write that is neither among its siblings nor covered by `known`."""
+    writes = writes_after(record.clock, known)
+    for sibling in record.siblings:
+        if end_of_block(known.get(sibling.actor, 0)) < sibling.counter:
+            writes -= 1
+    return writes > 0

@@ -1,0 +1,106 @@
+"""The local storage of a full node: the paper's stores (`dynamo.store.storage`), and those of all other features."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from quorate.base.admission.background import BackgroundAdmission
+from quorate.base.errors import StorageError
+from quorate.base.node_ports import Ports
+from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.ring.view import BucketView
+from quorate.dynamo.store.hints import HintStore
+from quorate.dynamo.store.new_versions import NewVersions
+from quorate.dynamo.store.records import CommitCallback
+from quorate.dynamo.store.storage import Storage
+from quorate.dynamo.versions.record import Record
+from quorate.dynamo.versions.values import Values
+from quorate.metadata.view import NodeView
+from quorate.replica.arrivals import Arrivals
+from quorate.replica.completion_store import CompletionStore
+from quorate.replica.decoded_records import DecodedRecords
+from quorate.replica.hint_store import NodeHintStore
+from quorate.replica.lone_spans import LoneSpans
+from quorate.replica.new_versions import NodeVersions
+from quorate.replica.pages.store import PageStore
+from quorate.replica.registers.emptied_note import EmptiedNote
+from quorate.replica.registers.register_store import RegisterStore
+from quorate.replica.registers.tail_store import TailStore
+from quorate.replica.registers.withheld import Withheld
+from quorate.replica.retries.deduplication import has_list
+from quorate.replica.retries.deduplication_store import DeduplicationStore
+from quorate.replica.retries.recent_operations import RecentOperations
+from quorate.replica.tombstones.stamp_store import load_stamps
+from quorate.replica.values import NodeValues
+
+
+class NodeStorage(Storage):
+    """Opens all stores of a node. They share one commit queue, so a record and its metadata commit atomically."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        read_only_mode: ReadOnlyMode,
+        view: NodeView,
+        background: BackgroundAdmission,
+        on_failure: Callable[[StorageError], None],
+    ) -> None:
+        self._node_view, self._number = view, ports.number
+        super().__init__(ports, read_only_mode, view, background, on_failure)
+        engine = ports.engine
+        self.stamps = load_stamps(engine, self.commits)
+        self.completions = CompletionStore(ports, self.commits)
+        self.lone_spans = LoneSpans(ports, view, self)
+        self.registers = RegisterStore(
+            engine, self.commits, self.records, self.pages, self.recent, view, ports.options.sync_transactions
+        )
+        self.on_merged: Callable[[bytes], None] | None = None
+        """Called with each key that a copy from repair, a restore or another region has changed for readers."""
+        self.tails = TailStore(ports, view, self.commits, self.records, self.registers)
+        self.emptied = EmptiedNote(engine, view)
+        self.withheld = Withheld(ports, view, self.registers.traced)
+
+    def _open_versions(self, ports: Ports) -> NewVersions:
+        self.new_versions = NodeVersions(ports.number, self.epochs, self.hybrid_clock, ports.clock)
+        self.new_versions.view = self._node_view
+        return self.new_versions
+
+    def _open_values(self, ports: Ports) -> Values:
+        options = ports.options
+        self.pages = PageStore(self.commits, ports.clock, ports.count)
+        self.deduplication = DeduplicationStore(ports.engine, self.commits)
+        self.recent = RecentOperations(ports.clock, self.began_empty, options.clock_skew_max_ms, options.grace_ms)
+        self.arrivals = Arrivals()
+        self.decoded = DecodedRecords()
+        return NodeValues(self.pages, self.deduplication, self.recent, self.arrivals, self.decoded)
+
+    def _open_hints(self, ports: Ports) -> HintStore:
+        return NodeHintStore(ports, self.commits, self.values, self.deduplication)
+
+    def merge(self, key: bytes, body: bytes, bucket: BucketView, callback: CommitCallback, argument: Any) -> None:
+        if self._view.discards(key):
+            callback(argument, True)
+        elif bucket.serialised:
+            self.registers.learn(key, body, bucket.synced, callback, argument)
+        else:
+            self.records.merge(key, body, bucket.last_write_wins, bucket.synced, callback, argument)
+        if self.on_merged is not None and self.commits.holds(key):
+            placement = bucket.placement_of(key)
+            if self._number in placement.read_replicas or self._number in placement.copies:
+                self.on_merged(key)
+
+    def withholds_records(self) -> bool:
+        return self.withheld.may_hold_any()
+
+    def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:
+        return bucket.synced or (bucket.serialised and self.registers.syncs_copy(body))
+
+    def note_deduplication_entries(self, key: bytes, new: Record) -> None:
+        """Before writing `new`, record the ids of the writes that it overwrites, so that late retries are ignored."""
+        if has_list(new.siblings):
+            try:
+                old = self.records.previous(key)[0]
+            except StorageError:
+                old = None
+            self.deduplication.note(key, old, new)

@@ -1,0 +1,267 @@
+"""The range streamer: how background work goes through a node's store, and brings what it finds to other replicas.
+
+A background *job*, such as tombstone removal, uses up to four steps. A *copy* is a local record or hint.
+
+1. Scan: `records`, `hints` and `buckets` read the store in bounded chunks, for use in `async for`.
+2. Compare: `ask_holders` sends the digests of copies to replicas, and `fetch` reads the replicas' records.
+3. Send: `send` and `store_here` merge a copy into replicas.
+4. Act: `remove` deletes a copy, unless it has changed since the scan.
+
+Invariants: a chunk includes all writes that were queued before it, and is read in the iteration of the event loop in
+which the job gets it. Other work runs between any two chunks. A scan that ends has covered its whole range: after
+`stop`, a scan is suspended for good, so no job mistakes a part of a range for all of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from typing import Final, Generic, TypeVar
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.keyspace import prefix_end
+from quorate.base.limits import HOLDS_ENTRIES_MAX, SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
+from quorate.base.ports import Space
+from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.parts import Parts
+from quorate.dynamo.quorum.messages import Read, ReadReply, Write
+from quorate.dynamo.ring.view import BucketView
+from quorate.dynamo.store.hint import split_hint_key, unpack_hint
+from quorate.net.messages import Status
+from quorate.net.waits import Wait, admission, pause
+from quorate.replica.bucket_ranges import first_bucket
+from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply
+from quorate.storage.commit_queue import no_waiter
+from quorate.storage.envelope import digest_of, unpack
+
+CHUNK_RECORDS: Final = HOLDS_ENTRIES_MAX
+"""The most records or hints in a chunk, chosen so that one `ask_holders` request can list a whole chunk."""
+CHUNK_PARTITIONS: Final = 8
+"""The most partitions that one scan of the engine covers. A limit on records is not enough, because the engine also
+spends time skipping removed keys."""
+CHUNK_BUCKETS: Final = 16
+"""The `buckets` scan yields to the event loop after this many seeks."""
+
+T = TypeVar("T")
+
+Range = tuple[bytes, bytes]
+"""(start, end): the storage keys with start ≤ key < end."""
+
+
+def range_of(prefix: bytes) -> Range:
+    return prefix, prefix_end(prefix)
+
+
+def partition_range(first: int, end: int) -> Range:
+    """The range of the partitions from `first` up to, but not including, `end`."""
+    return first.to_bytes(2, "big"), end.to_bytes(2, "big")
+
+
+class Copy(msgspec.Struct, frozen=True, gc=False):
+    """An encoded record that this node holds, as its own or in a hint. Its checksum was verified."""
+
+    key: bytes
+    digest: int
+    body: bytes
+    hint: tuple[bytes, bytes] | None = None
+    """The stored key and value of the hint that holds the record; None for the node's own record."""
+
+
+class Chunk:
+    """The result of one step of a scan. It may be empty."""
+
+    def __init__(self) -> None:
+        self.copies: list[Copy] = []
+        self.damaged: list[bytes] = []
+        """The storage keys whose record or hint does not match its checksum."""
+        self.size_bytes = 0
+
+    @property
+    def count(self) -> int:
+        return len(self.copies) + len(self.damaged)
+
+    @property
+    def is_full(self) -> bool:
+        return self.count >= CHUNK_RECORDS or self.size_bytes >= SCAN_CHUNK_BYTES
+
+
+Pace = Callable[[Chunk], Awaitable[None]]
+"""A function that a scan awaits after each chunk, to limit its rate. It must yield to the event loop at least once."""
+
+
+class RangeStreamer:
+    """Scans this node's store and contacts other replicas for one job. Scans raise `StorageError`."""
+
+    def __init__(self, parts: Parts) -> None:
+        self._ports = parts.ports
+        self._view = parts.view
+        self._peers = parts.peers
+        self._storage = parts.storage
+        self._background = parts.load.background
+        self.stopped = False
+
+    def stop(self) -> None:
+        """Suspend all scans before their next read. The engine may be closed afterwards."""
+        self.stopped = True
+
+    # --- scan ---
+
+    def records(self, ranges: Iterable[Range], pace: Pace | None = None) -> _Scan[Chunk]:
+        """Scan the records in `ranges`, bypassing the cache. Damaged ones are reported, so anti-entropy restores them.
+
+        Without `pace`, each chunk waits for the rate limiter of background work.
+        """
+        return _Scan(self, self._record_chunks(ranges), pace or self.admit)
+
+    def hints(self, replica: int, prefix: bytes = b"", pace: Pace | None = None) -> _Scan[Chunk]:
+        """Scan the hints for `replica` whose storage keys begin with `prefix`. Damaged hints are only listed; hinted
+        handoff reports them."""
+        return _Scan(self, self._hint_chunks(replica, prefix), pace or self.admit)
+
+    def buckets(self) -> _Scan[bytes]:
+        """Yield the key prefix of each stored bucket in each partition, with one seek for each."""
+        seeks = 0
+
+        async def pace(prefix: bytes) -> None:
+            nonlocal seeks
+            seeks += 1
+            if seeks % CHUNK_BUCKETS == 0:
+                await self.rest(1)
+
+        return _Scan(self, self._bucket_prefixes(), pace)
+
+    async def admit(self, chunk: Chunk) -> None:
+        """The default `Pace`: charge `chunk` to the rate limiter of background work, and wait for it."""
+        await self.rest(-(-chunk.count // SCAN_RECORDS_PER_OPERATION))
+
+    async def rest(self, operations: int, delay_ms: float = 0) -> None:
+        """Wait until the rate limiter admits `operations`, then for `delay_ms` or one turn of the event loop."""
+        await admission(self._ports, self._background, operations)
+        await pause(self._ports, delay_ms)
+
+    def _record_chunks(self, ranges: Iterable[Range]) -> Iterator[Chunk]:
+        """Read `ranges` in chunks. Small ranges share a chunk, and each seek counts as a record towards its limit."""
+        chunk, seeks = Chunk(), 0
+        for start, end in ranges:
+            position = start
+            while position < end:
+                if not seeks:
+                    self._storage.commits.flush()
+                position = self._read_into(chunk, position, end)
+                seeks += 1
+                if position < end or chunk.count + seeks >= CHUNK_RECORDS:
+                    yield chunk
+                    chunk, seeks = Chunk(), 0
+        if seeks:
+            yield chunk
+
+    def _read_into(self, chunk: Chunk, start: bytes, end: bytes) -> bytes:
+        """Add records from `start` on to `chunk`, until it is full. Returns where to continue."""
+        end = min(end, ((start[0] << 8 | start[1]) + CHUNK_PARTITIONS).to_bytes(2, "big"))
+        room = CHUNK_RECORDS - chunk.count
+        for key, stored in self._ports.engine.scan(Space.DATA, start, end):
+            try:
+                digest, _, body = unpack(key, stored)
+                chunk.copies.append(Copy(key, digest, body))
+            except DamagedRecord:
+                self._storage.records.on_damaged(key)
+                chunk.damaged.append(key)
+            chunk.size_bytes += len(key) + len(stored)
+            room -= 1
+            if not room or chunk.size_bytes >= SCAN_CHUNK_BYTES:
+                return key + b"\0"
+        return end
+
+    def _hint_chunks(self, replica: int, prefix: bytes) -> Iterator[Chunk]:
+        after = b""
+        while page := self._storage.hints.page(replica, after, CHUNK_RECORDS, prefix):
+            chunk, after = Chunk(), page[-1][0]
+            for stored_key, stored in page:
+                key = split_hint_key(stored_key)[1]
+                try:
+                    body = unpack_hint(stored_key, stored).body
+                    chunk.copies.append(Copy(key, digest_of(key, body), body, (stored_key, stored)))
+                except DamagedRecord:
+                    chunk.damaged.append(key)
+                chunk.size_bytes += len(stored_key) + len(stored)
+            yield chunk
+
+    def _bucket_prefixes(self) -> Iterator[bytes]:
+        self._storage.commits.flush()
+        start, end = partition_range(0, self._view.ring.partitions)
+        while prefix := first_bucket(self._ports.engine, start, end):
+            yield prefix
+            start = prefix_end(prefix)
+
+    # --- compare ---
+
+    def ask_holders(
+        self, members: Sequence[int], entries: list[tuple[bytes, int]], version: int, timeout_ms: int, stamp: int = 0
+    ) -> Wait[dict[int, HoldsReply]]:
+        """Ask `members` which of the (storage key, digest) `entries` they hold on disk. `version` is the ring version
+        for the request."""
+        return answers(self._peers, members, lambda id: HoldsAsk(id, timeout_ms, version, entries, stamp), timeout_ms)
+
+    def fetch(
+        self, members: Sequence[int], key: bytes, version: int, timeout_ms: int, with_body: bool = True
+    ) -> Wait[dict[int, ReadReply]]:
+        """Read the record that each of `members` holds. Unlike a get, this triggers no read repair and no Paxos
+        round."""
+        return answers(self._peers, members, lambda id: Read(id, timeout_ms, version, key, with_body), timeout_ms)
+
+    # --- send ---
+
+    async def send(
+        self, members: Sequence[int], key: bytes, body: bytes, bucket: BucketView, version: int, timeout_ms: int
+    ) -> list[int]:
+        """Merge a record into the stores of other `members`. Returns those that have acknowledged it."""
+        replies = await answers(
+            self._peers, members, lambda id: Write(id, timeout_ms, version, key, body, bucket.flags), timeout_ms
+        )
+        return [member for member, reply in replies.items() if reply.status == Status.OK]
+
+    def store_here(self, key: bytes, body: bytes, bucket: BucketView) -> Wait[bool]:
+        """Merge a record into this node's store. True once it is as durable as its bucket demands."""
+
+        def start(resume: Callable[[bool], None]) -> None:
+            try:
+                self._storage.merge(key, body, bucket, lambda _, durable: resume(durable), None)
+            except StorageError:
+                resume(False)
+
+        return Wait(start)
+
+    # --- act ---
+
+    def remove(self, copy: Copy) -> bool:
+        """Remove the record or hint that `copy` was read from. False if it has changed since. Raises `StorageError`."""
+        if copy.hint is not None:
+            return self._storage.hints.remove_if_unchanged(*copy.hint)
+        return self._storage.records.remove(copy.key, copy.digest, no_waiter, None)
+
+
+class _Scan(Generic[T]):
+    """Yields the items of `reads`, and awaits `pace` after each.
+
+    It is not an async generator, because asyncio would start a task to close one that is abandoned.
+    """
+
+    def __init__(self, streamer: RangeStreamer, reads: Iterator[T], pace: Callable[[T], Awaitable[None]]) -> None:
+        self._streamer = streamer
+        self._reads = reads
+        self._pace = pace
+        self._last: T | None = None
+
+    def __aiter__(self) -> _Scan[T]:
+        return self
+
+    async def __anext__(self) -> T:
+        if self._last is not None:
+            await self._pace(self._last)
+        if self._streamer.stopped:
+            await Wait(lambda resume: None)
+        self._last = next(self._reads, None)
+        if self._last is None:
+            raise StopAsyncIteration
+        return self._last

@@ -1,0 +1,100 @@
+"""Extends how records are decoded and merged (`dynamo.versions.values`) to collections and retried writes."""
+
+from __future__ import annotations
+
+import msgspec
+
+from quorate.base.steps import Wait
+from quorate.dynamo.versions.record import Record
+from quorate.dynamo.versions.values import Values
+from quorate.replica.arrivals import NOTHING_KNOWN, Arrivals
+from quorate.replica.decoded_records import DecodedRecords
+from quorate.replica.pages.store import PageStore
+from quorate.replica.retries.deduplication import has_list, siblings_in
+from quorate.replica.retries.deduplication_store import DeduplicationStore
+from quorate.replica.retries.recent_operations import RecentOperations
+from quorate.values.collections.conflicts import conflict_if_paged
+from quorate.values.pages.layout import is_paged, may_be_paged
+from quorate.values.plain.second_round import told
+from quorate.values.versions.algebra import resolve_last_write_wins, sync
+
+
+class NodeValues(Values):
+    """Adds two things to a merge: it covers large collections, which are stored outside the record in *pages*, and it
+    records the ids of merged writes, so that their retries are recognised."""
+
+    def __init__(
+        self,
+        pages: PageStore,
+        deduplication: DeduplicationStore,
+        recent: RecentOperations,
+        arrivals: Arrivals,
+        decoded: DecodedRecords,
+    ) -> None:
+        self._pages = pages
+        self._deduplication = deduplication
+        self._recent = recent
+        self._arrivals = arrivals
+        self._decoded = decoded
+
+    def decode(self, key: bytes, body: bytes) -> Record:
+        return self._decoded.decode(key, body)
+
+    def merged(self, key: bytes, left: Record, right: Record) -> Record:
+        return self._pages.synced(key, left, right)
+
+    def resolved(self, record: Record) -> Record:
+        return resolve_last_write_wins(record, True)
+
+    def merge_into(self, key: bytes, mine: Record, theirs: Record, last_write_wins: bool) -> Record:
+        merged = self._pages.synced(key, mine, theirs) if mine.elements or theirs.elements else sync(mine, theirs)
+        if last_write_wins:
+            merged = resolve_last_write_wins(merged, True)
+        merged = self._deduplication.applied(key, merged, last_write_wins)
+        self._deduplication.note(key, mine, merged)
+        return merged
+
+    def conflict(
+        self, key: bytes, mine: Record, body: bytes, theirs: Record, merged: Record, flags: int, last_write_wins: bool
+    ) -> object | None:
+        """The local versions that the writer of `theirs` had not seen and must still overwrite, or None. If finding
+        them needs a scan of a large collection, returns a `PagedConflict` so that the caller can scan later."""
+        known_before = self._arrivals.known_before(key, theirs) if mine.elements else None
+        found = told(flags, theirs, merged, body, last_write_wins, mine, known_before)
+        return None if found is None else conflict_if_paged(key, merged, flags, found)
+
+    def may_have_pages(self, body: bytes) -> bool:
+        return may_be_paged(body)
+
+    def require(self, key: bytes, record: Record) -> None:
+        if record.elements and is_paged(record):
+            self._pages.require(key, record)
+
+    def require_short_merge(self, key: bytes, record: Record) -> None:
+        if record.elements:
+            self._pages.require_short_merge(key, record)
+
+    def fetch_pages(self, member: int, key: bytes, body: bytes) -> Wait[bool]:
+        return self._pages.fetched(member, key, body)
+
+    def must_decode(self, body: bytes) -> bool:
+        return has_list(siblings_in(body))
+
+    def note_next(self, key: bytes, stored_body: bytes, theirs: Record) -> None:
+        self._recent.note_siblings(key, theirs)
+        if has_list(theirs.siblings):
+            try:
+                old = self._decoded.decode(key, stored_body) if stored_body else None
+            except msgspec.DecodeError:
+                old = None
+            self._deduplication.note(key, old, theirs)
+
+    def note_merging(self, key: bytes, mine: Record | None, theirs: Record) -> None:
+        if mine is None:
+            self._deduplication.note(key, None, theirs)
+        known = NOTHING_KNOWN if mine is None else mine.clock
+        self._recent.note_merged(key, known, theirs)
+        self._arrivals.note(key, known, theirs)
+
+    def note_new(self, key: bytes, record: Record) -> None:
+        self._recent.note_merged(key, NOTHING_KNOWN, record)

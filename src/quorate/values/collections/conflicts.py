@@ -1,0 +1,101 @@
+"""Computes a replica's conflict reply to a put that should have replaced a large collection, but had not seen it.
+
+The coordinator then sends a follow-up write that removes the collection (`values.plain.second_round`). For that it
+needs each actor's increments (*counter shards*, `values.crdt.sums`), or each actor's first write. Finding either takes
+a pass over the collection's trees of pages, which delays only the reply. If there are too many shards to list, the
+replica sends the roots of those trees instead. The coordinator keeps the trees to record which increments the put has
+reset (`reset_trees`).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from quorate.base.steps import Divided
+from quorate.dynamo.versions.record import encode_record
+from quorate.dynamo.versions.record_types import Context, Record
+from quorate.dynamo.versions.version_vectors import end_of_block
+from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS, FLAG_KEEPS_ELEMENTS
+from quorate.storage.element_types import CONTEXT_MARKS_MAX
+from quorate.values.collections import reset_trees
+from quorate.values.collections.puts import sums_in, trees_of
+from quorate.values.crdt.sums import observed_resets_for
+from quorate.values.elements.merge import before_each
+from quorate.values.pages import tree
+from quorate.values.pages.layout import can_be_paged, elements_in, paged_in, with_order
+from quorate.values.pages.page_set import PageSet, Rows
+from quorate.values.plain.second_round import Told
+
+_BYTES_PER_STEP: Final = 1 << 18
+_decode_assigned: Final = msgspec.msgpack.Decoder(list[list[tuple[int, int, int, bytes | None]]]).decode
+
+
+@dataclass(frozen=True)
+class PagedConflict:
+    """A conflict reply that is unfinished, because it needs a pass over the pages of the record `merged`."""
+
+    key: bytes
+    merged: Record
+    keeps_elements: bool
+    others: Context
+    """What conflicts with the put, as far as the record shows it without its pages."""
+
+
+def conflict_if_paged(key: bytes, merged: Record, flags: int, found: Told) -> Told | PagedConflict:
+    """`found`, the reply computed from `merged` alone, or a `PagedConflict` if the reply also needs the pages."""
+    trees, keeps_elements = [] if flags & FLAG_CHANGES_ELEMENTS else trees_of(merged), bool(flags & FLAG_KEEPS_ELEMENTS)
+    return (
+        PagedConflict(key, merged, keeps_elements, found[0]) if trees and (keeps_elements or sums_in(trees)) else found
+    )
+
+
+def told_by_trees(conflict: PagedConflict) -> Told | None:
+    """A reply with the collection's tree roots, if it has too many counter shards to list. If None, use `telling`."""
+    trees = [with_order(top, tree.EMPTY) for top in trees_of(conflict.merged) if sums_in([top])]
+    if conflict.keeps_elements or sums_in(trees) <= reset_trees.inline_resets_max(paged_in(trees[0]).fanout):
+        return None
+    return conflict.others, encode_record(Record(conflict.merged.clock, [], tuple(trees)))
+
+
+def reset_of(sent: Record, told: Context, copies: list[Record]) -> Record:
+    """A record that, when merged, removes the members that replicas have reported in `told`. It keeps the trees of
+    `copies`, to record which increments were reset (`reset_trees`)."""
+    own = sent.siblings[0]
+    clock = {actor: end_of_block(counter) for actor, counter in told.clock.items()}
+    return Record(clock, [], reset_trees.of_other_copies(copies, own.dot, max(own.time, told.time)))
+
+
+def _may_have_sums(rows: Rows) -> bool:
+    """False if this leaf page has no counter shards. It decodes all rows in one call, which is much faster than
+    building their elements."""
+    try:
+        _decode_assigned(b"".join([b"\xdd", len(rows).to_bytes(4, "big"), *[row[1] for row in rows]]))
+    except msgspec.DecodeError:
+        return True
+    return False
+
+
+def telling(pages: PageSet, conflict: PagedConflict) -> Divided[Told]:
+    """The steps that compute the reply from all elements of the record. Raises `PagesMissing`."""
+    merged, others, trees = conflict.merged, conflict.others, trees_of(conflict.merged)
+    clock, resets = merged.clock, list(others.marks)
+    if conflict.keeps_elements:
+        clock = before_each([element for element in merged.elements if not can_be_paged(element.name)], clock)
+    wanted = min(len(resets) + sums_in(trees), CONTEXT_MARKS_MAX)
+    leaves = size_bytes = 0
+    for top in trees:
+        for rows in tree.leaves(pages, paged_in(top).root, tree.EMPTY, lambda _: True):
+            if conflict.keeps_elements:
+                clock = before_each([element for row in rows for element in elements_in(row)], clock)
+            elif len(resets) >= wanted:
+                break
+            elif _may_have_sums(rows):
+                resets += observed_resets_for([element for row in rows for element in elements_in(row)])
+            leaves, size_bytes = leaves + 1, size_bytes + sum([len(row[0]) + len(row[1]) for row in rows])
+            if leaves >= paged_in(top).fanout or size_bytes > _BYTES_PER_STEP:
+                leaves = size_bytes = 0
+                yield
+    return Context(clock, others.time, 0, others.ended, tuple(resets[:CONTEXT_MARKS_MAX])), b""

@@ -1,0 +1,448 @@
+"""Writes to a *paged* record, which keeps a large collection in a tree of pages (`values.pages.layout`).
+
+The code in `values.crdt` knows no pages, so it gets a *partial record*: the expiry, the counter resets
+(`values.crdt.sums`) other than `reset_trees`, and the elements that the write names. Two *stand-ins*, dummy elements
+with the oldest and the newest time, represent all others of a type. Whatever happens to the stand-ins is then done to
+those elements.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import islice
+from operator import attrgetter
+from typing import Final
+
+from quorate.base.errors import CallerError
+from quorate.base.limits import EXPIRED_FIELDS_MAX, PAGE_BYTES_MAX
+from quorate.dynamo.versions.actor import ACTOR_MAX
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Record
+from quorate.storage.element_types import Element, Elements, Expiry, ObservedReset, Paged
+from quorate.values.collections import reset_trees
+from quorate.values.crdt.events import PILED_UP_MAX, ElementEvent
+from quorate.values.crdt.sums import (
+    is_gone,
+    may_drop_resets,
+    observed_resets_in,
+    require_room_for_resets,
+    reset_elements,
+)
+from quorate.values.crdt.writes import ElementWrite
+from quorate.values.elements.changes import ADD, ADOPT, ASSIGN, CLEAR, DROP_EXPIRED, EXCHANGE, REMOVE, Change
+from quorate.values.elements.elements import EXPIRY, HASH, LATEST, SORTED_SET, elements_of_type, value_elements
+from quorate.values.expiry.key_epochs import key_epoch_of
+from quorate.values.pages import adoption, layout, tree
+from quorate.values.pages.layout import Named, can_be_paged, hidden_before, is_paged, paged_in
+from quorate.values.pages.long_edits import scattered_per_step
+from quorate.values.pages.page_set import PageSet
+from quorate.values.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
+from quorate.values.versions.write_rules import EXPIRED_KEPT_MS, Rules
+
+_name: Final = attrgetter("name")
+_SMALL: Final = 256
+"""Bytes per element. Multiplied by the limit on unpaged elements, it gives the size above which a collection is
+paged."""
+
+
+def paged_if_large(pages: PageSet, record: Record, fanout: int, changes: Iterable[Change] | None = None) -> Record:
+    """Return `record`, paged if it has grown large and `fanout` is not 0. `changes` are the write that produced it."""
+    if not fanout or len(record.elements) < 3 or is_paged(record):
+        return record
+    elements_max = fanout * fanout // 8  # 128 at the default fanout.
+    if len(record.elements) <= elements_max:
+        # Adding up all sizes would slow down every write of a small collection.
+        if changes is not None and not any(map(_is_large, changes)):
+            return record
+        if layout.size_of(record.elements) <= elements_max * _SMALL:
+            return record
+    known = len(pages.made)
+    others, trees = layout.split(pages, record.elements, fanout)
+    refuse_oversized_pages(pages, known)
+    return Record(record.clock, record.siblings, layout.joined(others, trees.values())) if trees else record
+
+
+def _is_large(change: Change) -> bool:
+    return len(change.name) + (len(change.value) if isinstance(change.value, bytes) else 0) > _SMALL
+
+
+def refuse_oversized_pages(pages: PageSet, known: int) -> None:
+    """Raise `CallerError` if a page in `pages.made`, from index `known` on, is too large to send. It takes crafted
+    names."""
+    count = len(pages.made) - known
+    for made in islice(reversed(pages.made.values()), count) if known else pages.made.values():
+        if len(made.encoded) > PAGE_BYTES_MAX:
+            raise CallerError(f"these members would make a page of more than {PAGE_BYTES_MAX} bytes; use other names")
+
+
+class PartialRecord:
+    """The partial record of a paged record, or of several copies of one key.
+
+    Several copies share the first one's stand-ins, and also include the first elements in which they differ.
+    """
+
+    def __init__(
+        self,
+        pages: PageSet,
+        records: Sequence[Record],
+        changes: Iterable[Change],
+        actor: Actor,
+        now_ms: int,
+        rules: Rules,
+    ) -> None:
+        """`actor` will apply `changes` to `records[0]`. At least one record is paged. Raises `PagesMissing`."""
+        self._pages = pages
+        self._now_ms = now_ms
+        self._actor = actor
+        self._rules = rules
+        self._elements = records[0].elements
+        self._reset_trees: Elements = ()
+        self._staying_reset_trees: Elements = ()
+        self._floor: list[ObservedReset] = []
+        self._fanout = 0
+        self._trees: dict[bytes, Element] = {}
+        self._named: dict[bytes, Named] = {}
+        self._stand_ins: dict[bytes, Elements] = {}
+        self._is_plain = False
+        self.records: list[Record] = []
+        """The partial record of each copy."""
+        self.beside = (0, 0)
+        """The number of members and of bytes that the first partial record leaves out."""
+        self.size_bytes = -1
+        """The size of the members in the first partial record, or -1 if it is unknown."""
+        wanted = list(changes)
+        top = self._elements[-1] if self._elements else None
+        if top is not None and top.name == HASH and type(top.value) is Paged and top.value.order:
+            # The write drops the expired fields that it loads. It loads more than it can add, so that none pile up.
+            limit = EXPIRED_FIELDS_MAX if wanted and wanted[0].action == DROP_EXPIRED else 2 * len(wanted)
+            wanted += [Change(REMOVE, name) for name in layout.expired_fields(pages, top.value, now_ms, limit)]
+        if len(records) == 1 and _is_plain(records[0], wanted, now_ms):
+            self._cut_plain(records[0], wanted)
+        else:
+            self._cut(records, wanted)
+
+    def _cut_plain(self, record: Record, changes: list[Change]) -> None:
+        """The fast path of `_cut`, for a record with one tree, no observed resets and nothing expired."""
+        head, top = self._elements
+        kind, paged, names = top.name, paged_in(top), {change.name for change in changes}
+        named = layout.named(self._pages, top, names if len(names) == 1 else sorted(names))
+        self._is_plain, self._fanout = True, paged.fanout
+        self._trees[kind], self._named[kind] = top, named
+        self._stand_ins[kind] = stand_ins = self._stand_ins_for(top, names, False)
+        shown = list(stand_ins)
+        for elements in named.values():
+            shown += elements
+        shown.sort(key=_name)
+        self.records.append(Record(record.clock, record.siblings, (head, *shown)))
+        self.size_bytes = layout.size_of(shown)
+        self.beside = (paged.count - len(shown), paged.size_bytes - self.size_bytes)
+
+    def _cut(self, records: Sequence[Record], wanted: list[Change]) -> None:
+        pages, actor, now_ms, rules = self._pages, self._actor, self._now_ms, self._rules
+        self._reset_trees = reset_trees.trees_in(self._elements)
+        if held := self._reset_trees:
+            self._staying_reset_trees, self._floor = reset_trees.without_old(held, now_ms, rules.in_touch_ms(now_ms))
+        self._fanout = layout.fanout_of(next(record for record in records if is_paged(record)))
+        parts = [layout.split(pages, record.elements, self._fanout) for record in records]
+        self._trees = parts[0][1]
+        names = self._names(records, [trees for _, trees in parts], wanted, actor, rules)
+        for kind, top in self._trees.items():
+            sums: Named = {} if rules.linear else self._shards_to_observe(top, wanted, actor)
+            self._named[kind] = {**self._read(top, names.difference(sums)), **sums}
+            names.update(sums)
+        if observed := self._names_with_resets(records, actor, rules.linear).difference(names):
+            for kind, top in self._trees.items():
+                self._named[kind].update(self._read(top, observed))
+            names.update(observed)
+        exact = len(records) > 1 or not _is_regular(records[0], now_ms)
+        self._stand_ins = {kind: self._stand_ins_for(top, names, exact) for kind, top in self._trees.items()}
+        stand_ins = [element for elements in self._stand_ins.values() for element in elements]
+        for record, (others, trees) in zip(records, parts, strict=True):
+            found = self._named if trees is self._trees else {k: self._read(top, names) for k, top in trees.items()}
+            elements = [element for named in found.values() for group in named.values() for element in group]
+            head = reset_trees.without_trees(others)
+            self.records.append(Record(record.clock, record.siblings, layout.joined(head, elements + stand_ins)))
+        tops = list(map(paged_in, self._trees.values()))
+        shown = [element for element in self.records[0].elements if can_be_paged(element.name)]
+        self.beside = (
+            sum([top.count for top in tops]) - len(shown),
+            sum([top.size_bytes for top in tops]) - layout.size_of(shown),
+        )
+
+    def _names(
+        self,
+        records: Sequence[Record],
+        trees: list[dict[bytes, Element]],
+        changes: list[Change],
+        actor: Actor,
+        rules: Rules,
+    ) -> set[bytes]:
+        names = {change.name for change in changes}
+        for own in trees[1:]:
+            for kind in sorted({*own, *self._trees}):
+                roots = [paged_in(side[kind]).root if kind in side else tree.EMPTY for side in (self._trees, own)]
+                pairs = islice(tree.differences(self._pages, roots[0], roots[1]), scattered_per_step(self._fanout))
+                names.update([row[0] for pair in pairs for row in pair if row])
+        if rules.apart_since_ms and not rules.linear:
+            found = key_epoch_of(records[0], self._now_ms)
+            for top in self._trees.values():
+                if not found.lives and paged_in(top).oldest < found.previous:
+                    names.update(self._piled_up(top, found.previous, names))
+        return names
+
+    def _names_with_resets(self, records: Sequence[Record], actor: Actor, linear: bool) -> set[bytes]:
+        """The members that the write must read to update the observed resets. Each may cost a page read."""
+        resets = [observed for record in records for observed in observed_resets_in(record.elements)]
+        if resets and len(records) == 1 and not linear:
+            written = [element for named in self._named.values() for group in named.values() for element in group]
+            if not may_drop_resets(records[0].elements, written, self._now_ms):
+                since = key_epoch_of(records[0], self._now_ms).since
+                resets = [
+                    observed
+                    for observed in resets
+                    if observed.actor == actor or (not observed.reset and observed.time < since)
+                ]
+        return {observed.name for observed in resets}
+
+    def _piled_up(self, top: Element, before: int, names: set[bytes]) -> list[bytes]:
+        """Expired members older than `before`, so that a write can limit how many pile up during a network
+        partition."""
+        found: list[bytes] = []
+        for rows in tree.leaves(self._pages, paged_in(top).root, tree.EMPTY, Selection(before=before).may_be_below):
+            found += [row[0] for row in rows if row[3] < before and row[0] not in names]
+            if len(found) > PILED_UP_MAX:
+                break
+        return found
+
+    def _shards_to_observe(self, top: Element, changes: list[Change], actor: Actor) -> Named:
+        """The other actors' counter shards (`values.crdt.sums`) whose totals a reset or a new TTL must record."""
+        count = foreign_sums(top, actor) if any(map(_observes_all_shards, changes)) else 0
+        if not count or self._becomes_reset_tree(top):
+            return {}
+        require_room_for_resets(count)
+        found = selected(self._pages, top, of_foreign_sums(top, actor))
+        return {} if found is None else layout.by_name(layout.elements_since(self._pages, found))
+
+    def _becomes_reset_tree(self, top: Element) -> bool:
+        count = foreign_sums(top, self._actor)
+        return reset_trees.becomes_reset_tree(top, count, self._staying_reset_trees, self._elements)
+
+    def _read(self, top: Element, names: set[bytes]) -> Named:
+        return layout.named(self._pages, top, sorted([name for name in names if name[:1] == top.name]))
+
+    def _stand_ins_for(self, top: Element, names: set[bytes], exact: bool) -> Elements:
+        """The stand-ins for the members of `top` outside `names`. Unless `exact`, just one, with the newest time."""
+        paged, named = paged_in(top), self._named[top.name]
+        if len(named) == paged.count:
+            return ()
+        times = [top.time]
+        if exact:
+            times = tree.times_without(self._pages, paged.root, named)
+        elements: list[Element] = []
+        number = 0
+        while len(elements) < len(times):
+            name = b"%b%d" % (top.name, number)
+            number += 1
+            if name not in names:
+                elements.append(Element(name, ACTOR_MAX, 1, times[len(elements)]))
+        return tuple(elements)
+
+    def whole(self, write: ElementWrite, built_on: Record) -> Record:
+        """Apply the result of `write` on the partial record `built_on` to the full one. Raises `PagesMissing`,
+        `CallerError`."""
+        pages, known = self._pages, len(self._pages.made)
+        resets = self.reset_trees_after(write.event, built_on) if write.changed else self._reset_trees
+        partial_record = write.result()
+        if self._is_plain and not resets and (plain := self._whole_if_plain(partial_record)) is not None:
+            refuse_oversized_pages(pages, known)
+            return plain
+        values = tuple([element for element in partial_record.elements if can_be_paged(element.name)])
+        trees = []
+        for kind in sorted({element.name[:1] for element in values}):
+            elements, stand_ins = elements_of_type(values, kind), self._stand_ins.get(kind, ())
+            kept = [element for element in stand_ins if element in elements]
+            after = layout.by_name([element for element in elements if element not in kept])
+            top, before = self._trees.get(kind), self._named.get(kind, {})
+            if top is None or not kept:
+                top, before = None, {}
+            elif len(kept) < len(stand_ins) or write.event.gap[1]:
+                selection = self._staying(built_on, write.event)
+                top = selected(pages, top, selection)
+                if kind == SORTED_SET and pages.backlog is not None:
+                    pages.backlog.clear()  # `selected` has already rebuilt the index by score.
+                before = layout.by_name([element for group in before.values() for element in selection.of(group)])
+            trees.append(layout.changed(pages, top, before, after, self._fanout))
+        others, resets = self._with_fewer_resets(partial_record, resets, write.event)
+        refuse_oversized_pages(pages, known)
+        if (
+            not resets
+            and sum([paged_in(top).size_bytes for top in trees if top]) <= self._fanout * layout.ELEMENT_BYTES
+        ):
+            elements = tuple([element for top in trees if top for element in layout.elements_since(pages, top)])
+            return Record(partial_record.clock, partial_record.siblings, layout.joined(others, elements))
+        return Record(partial_record.clock, partial_record.siblings, layout.joined(others, [*resets, *trees]))
+
+    def _whole_if_plain(self, partial_record: Record) -> Record | None:
+        """The fast path of `whole`. None if there are observed resets, or the collection may have become small."""
+        top, elements = self._elements[1], partial_record.elements
+        kind = top.name
+        stand_ins = self._stand_ins[kind]
+        if not stand_ins or self.beside[1] <= self._fanout * layout.ELEMENT_BYTES or elements[0].name != LATEST:
+            return None
+        after: Named = {}
+        for element in elements[1:]:
+            name = element.name
+            if not name.startswith(kind):
+                return None
+            after[name] = (*after[name], element) if name in after else (element,)
+        if after.pop(stand_ins[0].name, None) != stand_ins:
+            return None
+        changed = layout.changed(self._pages, top, self._named[kind], after, self._fanout)
+        assert changed is not None, "the members that the stand-in stands for stay"
+        return Record(partial_record.clock, partial_record.siblings, (elements[0], changed))
+
+    def reset_trees_after(self, event: ElementEvent, built_on: Record) -> Elements:
+        """The record's `reset_trees` after `event`. Adds to `event`, so call it before `event.result`. Raises
+        `CallerError`."""
+        if not event.merges:
+            return ()
+        event.new_resets += self._floor
+        if not event.cleared and not (event.sets_expiry and event.expiry_ms):
+            return self._staying_reset_trees
+        found = key_epoch_of(built_on, event.now_ms)
+        if not event.cleared and not found.lives:
+            return self._staying_reset_trees
+        tops, dot = filter(self._becomes_reset_tree, self._trees.values()), (event.actor, event.counter)
+        new = [reset_trees.as_reset_tree(top, built_on.clock, dot, event.time, event.cleared) for top in tops]
+        return reset_trees.with_new(
+            self._staying_reset_trees, new, found.since if found.lives else found.previous or event.time
+        )
+
+    def _with_fewer_resets(
+        self, partial_record: Record, trees: Elements, event: ElementEvent
+    ) -> tuple[list[Element], Elements]:
+        """Move surplus counter resets into the reset `trees`. Returns the remaining unpaged elements, and the trees."""
+        others = [element for element in partial_record.elements if not can_be_paged(element.name)]
+        resets, dot = reset_elements(partial_record.elements), (event.actor, event.counter)
+        if not resets or len(resets) <= reset_trees.inline_resets_max(self._fanout):
+            return others, trees
+        new: dict[bytes, dict[Element, ObservedReset]] = {}
+        for element in resets:
+            observed = element.value
+            is_new = element.counter == event.counter and element.actor == event.actor
+            if is_new and isinstance(observed, ObservedReset) and self._has_removed(observed, partial_record.elements):
+                new.setdefault(observed.name[:1], {})[element] = observed
+        for moved in new.values():
+            trees = reset_trees.with_removals(self._pages, trees, list(moved.values()), dot, event.time, self._fanout)
+            others = [element for element in others if element not in moved]
+        return others, trees
+
+    def _has_removed(self, observed: ObservedReset, after: Elements) -> bool:
+        """True if `observed` records a reset rather than a new TTL, and the write has removed the counter shard."""
+        is_named = observed.name in self._named.get(observed.name[:1], ())
+        return observed.reset and is_named and is_gone(observed, after)
+
+    def _staying(self, built_on: Record, event: ElementEvent) -> Selection:
+        """The filter for the elements that stay when a write drops expired ones (`values.expiry.key_epochs`)."""
+        found = key_epoch_of(built_on, self._now_ms)
+        return Selection(found.since if found.lives else event.keeps_from, gap=event.gap)
+
+
+class RecordWrite:
+    """A write of elements to a record, paged or not. Apply the changes to `elements`, and then call `result`."""
+
+    def __init__(
+        self,
+        pages: PageSet,
+        record: Record | None,
+        changes: Sequence[Change],
+        event: tuple[Actor, int, int],
+        rules: Rules,
+        fanout: int,
+        size_bytes: int = -1,
+    ) -> None:
+        """`event` is the write's actor, HLC time and Unix time in ms. With `fanout` 0, no record becomes paged.
+
+        Raises `PagesMissing`, `CallerError`.
+        """
+        self._pages, self._changes, self._fanout = pages, changes, fanout
+        self._partial = None
+        self._adoption: adoption.Adoption | None = None
+        actor, time, now_ms = event
+        if len(changes) > 1 and changes[1].action == ADOPT:
+            self._adoption = adoption.checked(changes[1], record)
+            if self._adoption.top is not None:
+                time = max(time, self._adoption.top.time + 1)
+            elif self._adoption.seen is not None and _may_be_prolonged(record, now_ms, rules):
+                raise CallerError(adoption.HAS_CHANGED)  # RENAME then falls back to removing only the members it read.
+        self._precomputed: Record | None = None
+        incremental = pages.incremental
+        if incremental is not None and incremental.fits(record, changes, actor, rules.linear):
+            _, time, now_ms = incremental.event
+            empty = Record({} if record is None else record.clock, [])
+            self._precomputed = incremental.result or record or empty
+            self.elements = ElementWrite(empty, actor, time, now_ms, rules)
+            self.elements.precomputed, self.elements.changed = incremental.outcomes, incremental.result is not None
+        elif record is not None and is_paged(record):
+            self._partial = partial_record = PartialRecord(pages, [record], changes, actor, now_ms, rules)
+            self.elements = ElementWrite(
+                partial_record.records[0], actor, time, now_ms, rules, partial_record.size_bytes, partial_record.beside
+            )
+        else:
+            self.elements = ElementWrite(
+                record, actor, time, now_ms, rules, size_bytes, (0, 0) if self._fanout else None
+            )
+
+    def result(self) -> Record:
+        """The whole record after the write. Raises `PagesMissing`, `CallerError`."""
+        if self._precomputed is not None:
+            return self._precomputed
+        if self._adoption is not None and self._adoption.top is not None:
+            return self._adopted(self._adoption.top, self._adoption.counter)
+        if self._partial is None:
+            return paged_if_large(self._pages, self.elements.result(), self._fanout, self._changes)
+        return self._partial.whole(self.elements, self._partial.records[0])
+
+    def _adopted(self, top: Element, counter: int) -> Record:
+        event = self.elements.event
+        # `top` refers to a tree of pages whose elements are older than this write. Start the key's lifetime at their
+        # time, because elements from before that start count as expired.
+        event.since = top.time
+        partial_record = self._partial
+        resets: Elements = (
+            () if partial_record is None else partial_record.reset_trees_after(event, partial_record.records[0])
+        )
+        record = event.result(None, (top,), event.counter)
+        return Record({**record.clock, top.actor: counter}, record.siblings, layout.joined(record.elements, resets))
+
+
+def _may_be_prolonged(record: Record | None, now_ms: int, rules: Rules) -> bool:
+    """True if a write must keep expired members of a paged record, because a TTL extension may still arrive."""
+    since = hidden_before(record, now_ms) if record is not None and is_paged(record) and not rules.linear else 0
+    return bool(since) and (bool(rules.apart_since_ms) or now_ms < (since >> LOGICAL_BITS) + EXPIRED_KEPT_MS)
+
+
+def _observes_all_shards(change: Change) -> bool:
+    value = change.value
+    return change.action in (CLEAR, EXCHANGE) or (change.name == EXPIRY and isinstance(value, int) and value > 0)
+
+
+def _is_plain(record: Record, changes: list[Change], now_ms: int) -> bool:
+    """True if `changes` only edit members of a live collection whose record has just an expiry and one tree."""
+    elements = record.elements
+    if len(elements) != 2:
+        return False
+    expiry, top = elements[0].value, elements[1]
+    if type(expiry) is not Expiry or type(top.value) is not Paged:
+        return False
+    if expiry.keeps_expired or 0 < expiry.expiry_ms <= now_ms:
+        return False
+    kind = top.name
+    are_members = all(one.action in (ASSIGN, REMOVE, ADD) and one.name.startswith(kind) for one in changes)
+    return are_members and all(one.kind == TOMBSTONE for one in record.siblings)
+
+
+def _is_regular(record: Record, now_ms: int) -> bool:
+    """True if `record` holds one value, of which nothing has expired. The times of its elements then do not matter."""
+    is_alone = len(value_elements(record.elements)) == 1 and all(one.kind == TOMBSTONE for one in record.siblings)
+    return is_alone and not hidden_before(record, now_ms)

@@ -1,0 +1,195 @@
+"""Puts and deletes of a whole value, on a key that holds a paged collection (`values.pages.layout`) in an
+always-writable bucket.
+
+Usually they replace all members, and read no page. Pages are read (`values.pages.selections`) if the context covers
+only some members, or if the put removes counter shards, whose totals it must record (`values.crdt.sums`). The put then
+runs on a small *partial record*. It holds those shards, and a few *stand-ins*: dummy elements for the members that
+stay.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from quorate.dynamo.versions.actor import ACTOR_MAX
+from quorate.dynamo.versions.record_types import Actor, Context, Record, VersionVector
+from quorate.dynamo.versions.version_vectors import covers, descends, end_of_block
+from quorate.storage.element_types import Element, Elements, ObservedReset
+from quorate.values.collections import reset_trees
+from quorate.values.crdt.sums import CONTEXT_SUMS_MAX, may_drop_resets, observed_resets_in, require_room_for_resets
+from quorate.values.elements.merge import place_of
+from quorate.values.pages import layout, tree
+from quorate.values.pages.layout import can_be_paged, elements_in, is_paged, paged_in
+from quorate.values.pages.page_set import PageSet
+from quorate.values.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
+from quorate.values.plain.operations import stands_alone
+from quorate.values.requests import PutRequest
+from quorate.values.versions.attempts import has_ended, has_operation
+from quorate.values.versions.contexts import context_of, with_all_attempts
+
+
+def trees_of(record: Record) -> list[Element]:
+    """The elements of `record` that refer to its trees of members. Empty if it is not paged."""
+    return [element for element in record.elements if can_be_paged(element.name)] if is_paged(record) else []
+
+
+def sums_in(trees: Iterable[Element]) -> int:
+    return sum([foreign_sums(top, ACTOR_MAX) for top in trees])
+
+
+def is_done(record: Record, request: PutRequest, last_write_wins: bool) -> bool:
+    """True if an earlier attempt has already applied `request` to `record`, so that this attempt must remove
+    nothing."""
+    if not request.operation:
+        return False
+    done, replaces_all = has_operation(record, request.operation), request.context is None or last_write_wins
+    is_held = done is not None and (stands_alone(done, record) or not replaces_all)
+    return is_held or has_ended(record, request.operation)
+
+
+def replaced_by(record: Record, context: Context | None, last_write_wins: bool) -> VersionVector:
+    """The clock that covers the elements which a new put with this context removes."""
+    if context is None:
+        return record.clock
+    return context.clock if last_write_wins else with_all_attempts(record, context).clock
+
+
+def staying(pages: PageSet, record: Record, replaced: VersionVector, since: int = 0) -> list[Element]:
+    """The page trees of the members that survive a put: those that the clock `replaced` does not cover, or that are
+    older than `since`.
+
+    Raises `LongSelection`, `PagesMissing`.
+    """
+    found = []
+    for top in trees_of(record):
+        writers = [actor for actor, _, _ in paged_in(top).writers]
+        if top.time < since or not any(actor in replaced for actor in writers):
+            found.append(top)
+        elif paged_in(top).oldest < since or not descends(replaced, {actor: record.clock[actor] for actor in writers}):
+            unseen = selected(pages, top, Selection(seen=tuple(sorted(replaced.items())), unread_before=since))
+            found += [] if unseen is None else [unseen]
+    return found
+
+
+def unread_stand_ins(record: Record, since: int) -> list[Element]:
+    """One stand-in for each tree that has members older than the HLC time `since`."""
+    tops = [(top, paged_in(top)) for top in trees_of(record)]
+    return [
+        Element(top.name + b"?", paged.writers[0][0], 1, paged.oldest) for top, paged in tops if paged.oldest < since
+    ]
+
+
+def without_older(pages: PageSet, record: Record, since: int) -> Record:
+    """`record` without its members from before the HLC time `since`. Raises `LongSelection`, `PagesMissing`."""
+    trees = [top for top in trees_of(record) if top.time >= since]
+    later = [top if paged_in(top).oldest >= since else selected(pages, top, Selection(since)) for top in trees]
+    return with_members(record, (*reset_trees.trees_in(record.elements), *[top for top in later if top is not None]))
+
+
+def as_reset_tree(record: Record, kept: list[Element], actor: Actor) -> list[Element]:
+    """The trees that must stay as a record of the removed counter shards (`reset_trees`), if `actor` removes all
+    members except those in `kept`."""
+    held, left = reset_trees.trees_in(record.elements), {top.name: foreign_sums(top, actor) for top in kept}
+    removed = [(top, foreign_sums(top, actor) - left.get(top.name, 0)) for top in trees_of(record)]
+    return [top for top, count in removed if reset_trees.becomes_reset_tree(top, count, held, record.elements)]
+
+
+def resets_after(record: Record, partial_record: Record, trees: list[Element], replaced: VersionVector) -> Elements:
+    """The reset trees (`reset_trees`) after a put has turned `record` into `partial_record`: the existing ones, and one
+    for each of `trees`. Raises `CallerError`."""
+    seen = {actor: end_of_block(counter) for actor, counter in replaced.items()}
+    events = [one for one in partial_record.siblings if not covers(record.clock, *one.dot)]
+    time = max(context_of(record).time, context_of(partial_record).time)
+    new = [reset_trees.as_reset_tree(top, seen, events[0].dot, time, True) for top in trees if events]
+    return reset_trees.with_new(reset_trees.trees_in(record.elements), new, time + 1)
+
+
+def removed_sums(
+    pages: PageSet, record: Record, replaced: VersionVector, actor: Actor, beside: list[Element]
+) -> list[Element]:
+    """The counter shards whose totals `actor` must record when it removes them. Skips the trees in `beside`.
+
+    Raises `LongSelection`, `PagesMissing`, `CallerError`.
+    """
+    seen = None if descends(replaced, record.clock) else tuple(sorted(replaced.items()))
+    elements: list[Element] = []
+    for top in [top for top in trees_of(record) if top not in beside]:
+        if seen is None:
+            require_room_for_resets(foreign_sums(top, actor))
+        if any(sums and other != actor and other in replaced for other, _, sums in paged_in(top).writers):
+            found = selected(pages, top, of_foreign_sums(top, actor, seen))
+            if found is not None:
+                require_room_for_resets(foreign_sums(found, actor))
+                elements += layout.elements_since(pages, found)
+    return elements
+
+
+def for_totals(pages: PageSet, record: Record, kept: list[Element], context: Context) -> list[Element]:
+    """Enough of the collection's elements for `values.crdt.sums.lacks_totals` to check whether `context` has the totals
+    of all counters that have grown since it was read. Raises `LongSelection`, `PagesMissing`."""
+    firsts = [(top, CONTEXT_SUMS_MAX + 1) for top in trees_of(record)]
+    grown = Selection(seen=tuple(sorted(context.clock.items())), grown=True)
+    for top in kept:
+        if sums_in([top]) and (found := selected(pages, top, grown)) is not None:
+            firsts.append((found, len(context.marks) + 1))
+    rows = [row for top, count in firsts for row in tree.between(pages, paged_in(top).root, 0, count)]
+    return [element for row in rows for element in elements_in(row)]
+
+
+def for_resets(
+    pages: PageSet, record: Record, kept: list[Element], sums: list[Element], more: Sequence[ObservedReset]
+) -> list[Element]:
+    """The members in the trees `kept` that a counter reset refers to. The resets are those in `more`, plus the record's
+    own if the put may drop some of them."""
+    resets = (
+        [*more, *observed_resets_in(record.elements)] if kept and may_drop_resets(record.elements, sums, 0) else more
+    )
+    found = [
+        layout.named(pages, top, {observed.name for observed in resets if observed.name[:1] == top.name})
+        for top in kept
+    ]
+    return [element for named in found for elements in named.values() for element in elements]
+
+
+def stand_ins(record: Record, trees: Iterable[Element], seen: VersionVector) -> list[Element]:
+    """Stand-ins for the members in `trees`: for each of their writers, one with the first dot that `seen` does not
+    cover.
+
+    They keep the context that the put returns from covering members that its client has not seen.
+    """
+    elements = []
+    for top in trees:
+        for actor, _, _ in paged_in(top).writers:
+            # The returned context may cover this actor's siblings, so add a stand-in after each of them too.
+            known = [seen.get(actor, 0), *[one.counter for one in record.siblings if one.actor == actor]]
+            counters = [end_of_block(counter) + 1 for counter in known]
+            elements += [Element(top.name, actor, one, top.time) for one in counters if one <= record.clock[actor]]
+    return elements
+
+
+def partial_record_of(record: Record, members: Iterable[Element]) -> Record:
+    """`record` with `members` in place of its trees. Of two elements with the same name and dot, the last stays."""
+    places = {place_of(element): element for element in members}
+    return with_members(record, tuple([places[place] for place in sorted(places)]))
+
+
+def unread(record: Record, seen: VersionVector) -> Record:
+    """`record` with stand-ins for all its members, for a put that removes none of them. This reads no page."""
+    return partial_record_of(record, stand_ins(record, trees_of(record), seen)) if is_paged(record) else record
+
+
+def whole(pages: PageSet, partial_record: Record, trees: list[Element], resets: Elements) -> Record:
+    """Turn `partial_record` into a full record, with the members in `trees` and the reset trees `resets`. Raises
+    `PagesMissing`."""
+    record = with_members(partial_record, (*resets, *trees))
+    is_small = trees and not resets and layout.paged_bytes(record) <= layout.fanout_of(record) * layout.ELEMENT_BYTES
+    return layout.unpaged(pages, record) if is_small else record
+
+
+def with_trees_of(partial_record: Record, record: Record) -> Record:
+    return with_members(partial_record, (*reset_trees.trees_in(record.elements), *trees_of(record)))
+
+
+def with_members(record: Record, members: Elements) -> Record:
+    others = [element for element in reset_trees.without_trees(record.elements) if not can_be_paged(element.name)]
+    return Record(record.clock, record.siblings, layout.joined(others, members))

@@ -1,0 +1,66 @@
+"""The messages for writes of counters and collections."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from msgspec import Meta
+
+from quorate.base.ranges import (
+    Body,
+    Count,
+    Hash,
+    Small,
+    StorageKey,
+)
+from quorate.dynamo.quorum.messages import ReadReply
+from quorate.dynamo.requests import PutResult
+from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerRequest
+
+Edit = tuple[Count, Count, Body]
+"""The start and end of a range in the old bytes, and the bytes that replace it."""
+EDITS_MAX: Final = 256
+Edits = Annotated[tuple[Edit, ...], Meta(max_length=EDITS_MAX)]
+"""The edits of one record, in ascending order and without overlaps."""
+
+_EDIT_BYTES: Final = 24
+"""Maximum encoding overhead of one edit."""
+
+
+class PartialWrite(PeerRequest, frozen=True, tag=53):
+    """A `Write` of a large record, as edits to the record that the replica is expected to hold (`values.crdt.edits`).
+
+    A replica that holds another record answers with `Status.WANTS_WHOLE`.
+    """
+
+    key: StorageKey
+    edits: Edits
+    flags: Small
+    previous_digest: Hash
+    """The digest of the record before the edits."""
+    digest: Hash
+    """The digest of the record after the edits."""
+
+    def weigh(self) -> int:
+        size_bytes = LIGHT_BYTES
+        for edit in self.edits:
+            size_bytes += _EDIT_BYTES + len(edit[2])
+        return size_bytes
+
+
+class ReadAfterPuts(PeerRequest, frozen=True, tag=199):
+    """Reads a whole record, once the receiver has finished the puts of `key` that it is coordinating."""
+
+    key: StorageKey
+
+    replies = (ReadReply,)
+    checks_key = True
+
+
+class EarlyResult(PeerMessage, frozen=True, tag=74):
+    """The result of a forwarded write, sent to the forwarding node ahead of the record. That node may pass it to its
+    client once it has stored the record (`node.available.merging.put`)."""
+
+    id: Count
+    write_id: Count
+    result: PutResult

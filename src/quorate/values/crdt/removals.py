@@ -1,0 +1,90 @@
+"""Decides which writes must reach real replicas of their key, not only fallbacks, and how many replicas.
+
+A write replaces only the versions on the nodes that store it. If only fallbacks store a new value, it later becomes a
+sibling of the old one and hides it. It keeps hiding it after it has expired (`Sibling.hides_older`).
+But a removal has nothing to hide the old value with, so it is refused without replicas, unless its context covers that
+value.
+
+One replica that holds the key is enough, so both sides of a partition stay writable. Writes that this replica has not
+received count as concurrent. A replica without the key may have missed the value, so more are then needed (`overlap`).
+
+A removal of members, or a collection's new TTL, needs no replica if the reachable nodes hold those members or the key
+(`is_targeted`). So a shopper can take an item out of the cart on the side that has put it in.
+
+Rejected: deleting by timestamp when the replicas return, because a fast clock could then remove later writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from quorate.dynamo.versions.actor import member_of
+from quorate.values.elements.changes import (
+    ADOPT,
+    CLEAR,
+    EXCHANGE,
+    ONLY_IF_ABSENT,
+    REMOVE,
+    REMOVE_SEEN,
+    WITHDRAW,
+    Change,
+)
+from quorate.values.elements.elements import EXPIRY
+from quorate.values.requests import PutRequest
+
+NEEDS_REPLICA: Final = (
+    "too few replicas of this key can be reached, and a removal or a TTL needs them to find the older values"
+)
+
+
+def overlap(n: int, bucket_w: int, w: int) -> int:
+    """How many of `n` replicas must be contacted to find every write that `bucket_w` of them have acknowledged. The
+    result is at most the request's `w`, and is 1 if the bucket's write quorums need not overlap."""
+    return max(1, min(w, n - bucket_w + 1)) if 2 * bucket_w > n else 1
+
+
+def is_removal(request: PutRequest) -> bool:
+    """True if `request` removes an element or the whole key, now or by a TTL. Overwriting the key does not count."""
+    changes = request.changes
+    if not changes:
+        return request.delete
+    last = changes[-1]
+    if last.action == CLEAR or (last.action == EXCHANGE and last.value is None):
+        return True
+    if (len(changes) == 1 and _sets_expiry(last)) or (last.action == ADOPT and not last.name):
+        return True
+    return any(change.action in (REMOVE, REMOVE_SEEN, WITHDRAW) and change != ONLY_IF_ABSENT for change in changes)
+
+
+def _sets_expiry(change: Change) -> bool:
+    return change.name == EXPIRY and bool(change.value)
+
+
+def is_targeted(changes: tuple[Change, ...]) -> bool:
+    """True if `changes` only remove members that they name, or only set the key's TTL."""
+    if len(changes) == 1 and _sets_expiry(changes[0]):
+        return True
+    return all(change.action == REMOVE and change.value is None and not change.conditions for change in changes)
+
+
+def misses_target(changes: tuple[Change, ...], outcomes: tuple[object, ...]) -> bool:
+    """True if the `outcomes` of targeted `changes` show that one of their members, or the key, was not found."""
+    if changes[0].name == EXPIRY:
+        return outcomes == (None,)
+    return outcomes.count(1) < len({change.name for change in changes})
+
+
+def needs_replica(
+    request: PutRequest, last_write_wins: bool, members: Collection[int], all_replicas: Collection[int]
+) -> bool:
+    """True if an older value could reappear unless replicas store `request`. `all_replicas` includes every region."""
+    if not is_removal(request):
+        return False
+    if request.changes or request.context is None:
+        return True
+    clock = request.context.clock
+    if not clock:
+        return last_write_wins  # Without last-write-wins, an empty context replaces nothing.
+    # A context that covers only writes coordinated by fallbacks does not replace the older value on the replicas.
+    return all(member_of(actor) in members and member_of(actor) not in all_replicas for actor in clock)

@@ -1,0 +1,200 @@
+"""One actor's *sketch*: its own registers of a HyperLogLog in an always-writable bucket. An *event* is one write.
+
+Items cannot be subtracted from a sketch. If an actor adds one while another node deletes the key, the whole sketch
+would survive. So a *reset*, such as that delete, records the time of the last addition that it saw
+(`values.crdt.sums`). The sketch keeps a *log* of its recent additions, from which readers rebuild what the reset
+missed.
+
+The log covers the time for which a reset can be in flight. An unreachable replica may reset much later, but only what
+it had received. So when the actor loses contact with a replica, it freezes the sketch with its log, and begins another.
+
+An addition leaves the log if a later one has raised the same register at least as high. The result stays exact, because
+a reset that saw the later addition also saw the earlier one. Only a few additions remain for each register.
+
+The encoding is the registers, `_HEAD`, and for each event an `_EVENT` followed by its additions.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from operator import attrgetter
+from struct import Struct
+from typing import Final, NamedTuple
+
+from quorate.base.hyperloglog import REGISTERS
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.storage.element_types import Element
+from quorate.values.elements.elements import HYPERLOGLOG, greatest_bytes, value_of
+from quorate.values.versions.write_rules import Rules
+
+SKETCHES_MAX: Final = 4
+"""The most sketches that one actor keeps in a key. At the limit, it keeps extending the last sketch and its log instead
+of beginning another."""
+SHORT_LOG_BYTES: Final = 4_096
+"""A log up to this size is not worth shortening."""
+
+_counter: Final = attrgetter("counter")
+_HEAD: Final = Struct(">QQQQI")
+_EVENT: Final = Struct(">QH")
+"""The header of an event in the log: its HLC time, and the number of its additions."""
+_ADDITION: Final = Struct(">HB")
+"""One addition in the log: a register's index and value."""
+_LOG_AT: Final = REGISTERS + _HEAD.size
+_NOT_EMPTY: Final = re.compile(rb"[^\0]")
+
+
+class Sketch(NamedTuple):
+    registers: bytes
+    run: int
+    """Identifies the sketch: the counter in the dot of the event that began it."""
+    lost_ms: int
+    """The Unix time at which a replica became unreachable, if that is why this sketch began; else 0. It is only
+    compared for equality, because clocks can step back."""
+    logged_after: int
+    """The log has all additions after this HLC time."""
+    absorbed: int = 0
+    """If older sketches were merged into this one, the counter of the event that began the oldest; else 0."""
+    thinned_bytes: int = 0
+    """The size of the log when its superseded additions were last removed."""
+    log: bytes = b""
+
+    def encoded(self) -> bytes:
+        head = _HEAD.pack(self.run, self.lost_ms, self.logged_after, self.absorbed, self.thinned_bytes)
+        return b"".join([self.registers, head, self.log])
+
+    def raised(self, registers: bytes, time: int) -> Sketch:
+        """This sketch after the event at the HLC `time` has added `registers`."""
+        log, thinned_bytes = self.log, self.thinned_bytes
+        if time > self.logged_after:
+            places = [found.start() for found in _NOT_EMPTY.finditer(registers)]
+            log += _event(time, [(place, registers[place]) for place in places])
+        if 2 * len(log) > 3 * max(thinned_bytes, REGISTERS):
+            log = _thinned(log)
+            thinned_bytes = len(log)
+        registers = greatest_bytes([self.registers, registers])
+        return self._replace(registers=registers, thinned_bytes=thinned_bytes, log=log)
+
+    def absorbing(self, older: Sequence[Element]) -> Sketch:
+        """This sketch merged with the `older` sketches of its actor."""
+        begins = [
+            sketch_in(element).absorbed or sketch_in(element).run if has_log(element) else element.counter
+            for element in older
+        ]
+        return self._replace(registers=union(older, self.registers), absorbed=min([self.absorbed or self.run, *begins]))
+
+    def is_overdue(self, now_ms: int, kept_ms: int) -> bool:
+        """True if the log should be shortened. Entries are needed for `kept_ms` but may stay twice as long, so that few
+        writes have to shorten it."""
+        return len(self.log) > SHORT_LOG_BYTES and next(_events(self.log))[0] >> LOGICAL_BITS < now_ms - 2 * kept_ms
+
+    def shortened(self, time: int) -> Sketch:
+        """This sketch without the log entries up to the HLC `time`."""
+        at, logged_after = 0, self.logged_after
+        for event_time, _, end in _events(self.log):
+            if event_time > time:
+                break
+            at, logged_after = end, event_time
+        log = self.log[at:]
+        return self._replace(logged_after=logged_after, thinned_bytes=min(self.thinned_bytes, len(log)), log=log)
+
+    def after_reset(self, time: int) -> Sketch:
+        """A sketch of only the additions after the HLC `time`. If the log does not reach back that far, the whole
+        sketch."""
+        if time < self.logged_after:
+            return self
+        rest, registers = self.shortened(time), bytearray(REGISTERS)
+        for _, begin, end in _events(rest.log):
+            for place, value in _ADDITION.iter_unpack(rest.log[begin:end]):
+                registers[place] = max(registers[place], value)
+        # With `time + 1`, applying the same reset again changes nothing.
+        return rest._replace(registers=bytes(registers), logged_after=time + 1)
+
+
+def add(own: list[Element], added: Element, raises: bool, now_ms: int, rules: Rules) -> list[Element] | None:
+    """Add the registers of `added` to `own`, its actor's current sketches. Returns the sketches to store, with the
+    changed one last, or None if nothing has to be stored.
+
+    `raises` is True if the addition changes the key's merged HyperLogLog. If not, only a concurrent reset needs it.
+    """
+    kept_ms, lost_ms = rules.under_way_ms, rules.known_until_ms
+    registers, logged = added.value, list(filter(has_log, own))
+    assert isinstance(registers, bytes)
+    last = max(logged, key=_counter, default=None)
+    sketch = None if last is None else sketch_in(last)
+    others = [element for element in own if element is not last]
+    # Use the next counter if another sketch already has this dot.
+    counter = added.counter + any(element.dot == added.dot for element in others)
+    is_shared = sketch is not None and 0 < lost_ms != sketch.lost_ms
+    if last is None or sketch is None or (is_shared and len(own) < SKETCHES_MAX and last.time < added.time):
+        if not raises and not lost_ms:
+            return None
+        others, sketch = own, Sketch(registers, added.counter, lost_ms, added.time)
+    elif is_shared:
+        sketch = sketch.raised(registers, added.time)
+    elif sketch.is_overdue(now_ms, kept_ms):
+        sketch = sketch.shortened((now_ms - kept_ms) << LOGICAL_BITS).raised(registers, added.time)
+    elif raises or (lost_ms and not includes([last], registers)):
+        sketch = sketch.raised(registers, added.time)
+    else:
+        return None
+    if others and not lost_ms and sketch.logged_after >> LOGICAL_BITS < now_ms - kept_ms:
+        # Every reset that can still arrive has seen all of the older sketches, so they can merge into this one.
+        others, sketch = [], sketch.absorbing(others)
+    return [*others, Element(added.name, added.actor, counter, added.time, sketch.encoded())]
+
+
+def union(elements: Sequence[Element], registers: bytes) -> bytes:
+    return greatest_bytes(
+        [registers, *[element.value[:REGISTERS] for element in elements if isinstance(element.value, bytes)]]
+    )
+
+
+def includes(elements: Sequence[Element], registers: bytes) -> bool:
+    """True if `registers` would raise no register of the union of these sketches."""
+    before = value_of(elements)
+    assert isinstance(before, bytes)
+    return greatest_bytes([before, registers]) == before
+
+
+def has_log(element: Element) -> bool:
+    """True for a sketch with a log. A sketch has none if it was set as a whole, as by COPY, or by an old release."""
+    value = element.value
+    return element.name == HYPERLOGLOG and isinstance(value, bytes) and len(value) >= _LOG_AT
+
+
+def sketch_in(element: Element) -> Sketch:
+    """Decode the sketch in `element`, which must have a log."""
+    value = element.value
+    assert isinstance(value, bytes)
+    run, lost_ms, logged_after, absorbed, thinned_bytes = _HEAD.unpack_from(value, REGISTERS)
+    return Sketch(value[:REGISTERS], run, lost_ms, logged_after, absorbed, thinned_bytes, value[_LOG_AT:])
+
+
+def _event(time: int, additions: list[tuple[int, int]]) -> bytes:
+    return _EVENT.pack(time, len(additions)) + b"".join([_ADDITION.pack(place, value) for place, value in additions])
+
+
+def _events(log: bytes) -> Iterator[tuple[int, int, int]]:
+    """Yield each event's HLC time, and the offsets at which its additions begin and end."""
+    at = 0
+    while at < len(log):
+        time, count = _EVENT.unpack_from(log, at)
+        begin = at + _EVENT.size
+        at = begin + count * _ADDITION.size
+        yield time, begin, at
+
+
+def _thinned(log: bytes) -> bytes:
+    highest = bytearray(REGISTERS)
+    events = []
+    for time, begin, end in reversed(list(_events(log))):
+        kept = []
+        for at in range(begin, end, 3):
+            place = log[at] << 8 | log[at + 1]
+            if log[at + 2] > highest[place]:
+                highest[place] = log[at + 2]
+                kept.append(log[at : at + 3])
+        if kept:
+            events.append(_EVENT.pack(time, len(kept)) + b"".join(kept))
+    return b"".join(reversed(events))

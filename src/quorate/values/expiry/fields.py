@@ -1,0 +1,90 @@
+"""TTLs of single hash fields.
+
+A field's TTL is a second element of that name, an `Expiry`, written together with the value. So an assignment or a
+removal ends it, and an increment keeps it. Readers and writers skip expired fields, and the next write drops them.
+
+A large hash lists these fields by expiry in its second tree. `Paged.order` is then that tree's root and a `SUMMARY`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import groupby
+from operator import attrgetter
+from struct import Struct
+from typing import Final
+
+from quorate.storage.element_types import Element, Elements, Expiry, Paged
+from quorate.values.elements.changes import ASSIGN, ASSIGN_EXPIRING, Change
+from quorate.values.elements.elements import HASH, amount_in, elements_of, score_of, value_of
+
+EXPIRY_MS_MAX: Final = (1 << 46) - 1
+"""As in Redis: the year 4199."""
+SUMMARY: Final = Struct(">QQQ")
+"""How many fields of a large hash have a TTL, and their first and last expiry."""
+_name: Final = attrgetter("name")
+
+
+def expiry_of(versions: Elements) -> int:
+    """The Unix time in milliseconds at which the field with these elements expires, or 0 for never."""
+    if len(versions) < 2:
+        return 0
+    # After a change of the bucket's kind, a later value can be concurrent with a TTL, which does not apply to it.
+    value = max(versions, key=_rank).value
+    return value.expiry_ms if type(value) is Expiry else 0
+
+
+def _rank(element: Element) -> tuple[bool, int, int, int]:
+    return amount_in(element.value) is None, element.time, element.actor, element.counter
+
+
+def summary_of(paged: Paged) -> tuple[int, int, int]:
+    """The `SUMMARY` of a large collection. All three numbers are 0 if no field has a TTL."""
+    return SUMMARY.unpack(paged.order[-SUMMARY.size :]) if len(paged.order) > SUMMARY.size else (0, 0, 0)
+
+
+def without_expired_fields(elements: Elements, now_ms: int) -> Elements:
+    """Drop the expired fields from these values of a record. A large hash is dropped once all its fields have expired.
+
+    Returns `elements` itself if nothing is dropped.
+    """
+    if not elements or not elements[0].name.startswith(HASH):
+        return elements
+    top = elements[0].value
+    if type(top) is Paged:
+        count, _, last_ms = summary_of(top)
+        return elements[1:] if count == top.count and last_ms <= now_ms else elements
+    due = [one.name for one in elements if type(one.value) is Expiry and one.value.expiry_ms <= now_ms]
+    if not due:
+        return elements
+    expired = {name for name in due if 0 < expiry_of(elements_of(elements, name)) <= now_ms}
+    return tuple([one for one in elements if one.name not in expired]) if expired else elements
+
+
+def assignment(name: bytes, value: bytes, expiry_ms: int) -> Change:
+    """The change that gives a field this value and expiry. With an expiry of 0, the field has no TTL."""
+    if not expiry_ms:
+        return Change(ASSIGN, name, value)
+    return Change(ASSIGN_EXPIRING, name, expiry_ms.to_bytes(8, "big") + value)
+
+
+def assignments(elements: Elements) -> Iterator[Change]:
+    """Yield the changes that would copy `elements` to another key, with their increments and the TTLs of fields."""
+    for name, group in groupby(elements, _name):
+        versions = tuple(group)
+        value = value_of(versions)
+        if isinstance(value, bytes):
+            yield assignment(name, value, expiry_of(versions))
+        else:
+            yield Change(ASSIGN, name, score_of(value) if isinstance(value, float) else value)
+
+
+def elements_after(change: Change, actor: int, counter: int, time: int) -> Elements:
+    """The elements that an assignment stores. A TTL takes the third dot of its write, because a counter shard may need
+    the second."""
+    name, value = change.name, change.value
+    if change.action == ASSIGN:
+        return (Element(name, actor, counter, time, value),)
+    assert isinstance(value, bytes)
+    expiry = Expiry(0, int.from_bytes(value[:8], "big"))
+    return Element(name, actor, counter, time, value[8:]), Element(name, actor, counter + 2, time, expiry)

@@ -1,0 +1,112 @@
+"""The declarations of a bucket's indexes. They are part of the ring, and each replica derives the entries itself.
+
+Indexes belong to a bucket's name, not to its current contents. So they also cover the keys that a bulk load is still
+writing, and old keys kept for a rollback (`metadata.bucket_epochs`). Switching to either needs no new scan.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Final, Literal
+
+import msgspec
+from msgspec import Meta
+from msgspec.structs import replace
+from xxhash import xxh3_64_intdigest
+
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import check_bucket_name
+from quorate.base.ranges import Bucket, Hash
+
+INDEXES_MAX: Final = 32
+INDEXED_BUCKETS_MAX: Final = 10_000
+NAME_CHARACTERS_MAX: Final = 255
+ATTRIBUTES_MAX: Final = 8
+FIELD_DEPTH_MAX: Final = 8
+_NAME: Final = re.compile(rf"[A-Za-z0-9_.-]{{1,{NAME_CHARACTERS_MAX}}}")
+
+IndexType = Literal["text", "number"]
+_Name = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
+
+
+class Index(msgspec.Struct, frozen=True, array_like=True):
+    name: _Name
+    field: _Name = ""
+    """The field to index, in a Redis hash or a JSON object. In JSON, dots lead into nested objects."""
+    type: IndexType = "text"
+    attributes: Annotated[tuple[tuple[_Name, _Name], ...], Meta(max_length=ATTRIBUTES_MAX)] = ()
+    """For a DynamoDB table, the names and types of the indexed attributes. `field` is then empty."""
+    id: Hash = 0
+    """Identifies the index. An index that is dropped and created again gets a new id."""
+    is_feed: bool = False
+    """True for a change feed, which is stored as a hidden index of keys by their last change."""
+
+    def check(self) -> None:
+        """Raise `CallerError` if the index's name or field is invalid."""
+        if self == FEED:
+            return
+        if not _NAME.fullmatch(self.name):
+            raise CallerError(f"an index's name has 1 to {NAME_CHARACTERS_MAX} letters, digits, '_', '.' and '-'")
+        if not self.attributes and not 1 <= len(self.field) <= NAME_CHARACTERS_MAX:
+            raise CallerError(f"an indexed field's name has 1 to {NAME_CHARACTERS_MAX} characters")
+        if self.field.count(".") >= FIELD_DEPTH_MAX:
+            raise CallerError(f"an indexed field is at most {FIELD_DEPTH_MAX} levels deep")
+
+    def is_like(self, other: Index) -> bool:
+        return replace(self, id=other.id) == other
+
+
+FEED: Final = Index("change feed", is_feed=True)
+"""The declaration of a change feed. Its name has a space, so no user's index can have it."""
+
+IndexTable = Annotated[
+    dict[Bucket, Annotated[tuple[Index, ...], Meta(max_length=INDEXES_MAX)]], Meta(max_length=INDEXED_BUCKETS_MAX)
+]
+NO_INDEXES: Final[IndexTable] = {}
+
+
+class IndexChange(msgspec.Struct, frozen=True):
+    """A request to create and drop indexes of a bucket. It is idempotent."""
+
+    bucket: bytes
+    create: Sequence[Index] = ()
+    drop: Sequence[str] = ()
+    """The names of the indexes to drop. They are dropped first, so one change can replace an index."""
+
+
+def feed_change(bucket: bytes, on: bool) -> IndexChange:
+    return IndexChange(bucket, create=[FEED]) if on else IndexChange(bucket, drop=[FEED.name])
+
+
+def feed_in(indexes: Sequence[Index]) -> Index | None:
+    return next((index for index in indexes if index.is_feed), None)
+
+
+def changed(table: Mapping[bytes, tuple[Index, ...]], change: IndexChange, version: int) -> IndexTable:
+    """The declarations of all buckets after a change, for the ring with this `version`. Raises `CallerError`."""
+    bucket = change.bucket
+    check_bucket_name(bucket)
+    kept = {index.name: index for index in table.get(bucket, ()) if index.name not in change.drop}
+    for index in change.create:
+        index.check()
+        # The ring version alone would not make the id unique: after `quorate force`, two rings can share a version.
+        number = xxh3_64_intdigest(msgspec.msgpack.encode((version, bucket, index)))
+        if not kept.setdefault(index.name, replace(index, id=number)).is_like(index):
+            raise CallerError(f"index '{index.name}' exists with another field or type. Drop it first")
+    if len(kept) > INDEXES_MAX:
+        raise CallerError(f"a bucket has at most {INDEXES_MAX} indexes, including its change feed")
+    found = {name: indexes for name, indexes in {**table, bucket: tuple(kept.values())}.items() if indexes}
+    if len(found) > INDEXED_BUCKETS_MAX:
+        raise CallerError(f"at most {INDEXED_BUCKETS_MAX} buckets can have indexes")
+    return found
+
+
+def named(indexes: Sequence[Index], name: str) -> Index:
+    """The index with this name. Raises `CallerError` if there is none."""
+    indexes = [index for index in indexes if not index.is_feed]
+    for index in indexes:
+        if index.name == name:
+            return index
+    known = ", ".join([index.name for index in indexes]) or "none"
+    raise CallerError(f"the bucket has no index '{name[:NAME_CHARACTERS_MAX]}'; it has: {known}")

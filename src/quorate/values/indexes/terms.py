@@ -1,0 +1,145 @@
+"""*Terms* are the byte strings under which an index lists a key. This is a stored format.
+
+Terms sort as their values do, and none is a prefix of another. So a term followed by a key still sorts by term.
+
+A replica lists a key under every term that a reader could see (`possible_terms`), regardless of expiry and of how an
+open transaction ends. A query then reads the key, and uses only the terms that the read shows (`shown_terms`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from decimal import Decimal
+from typing import Final
+
+import msgspec
+
+from quorate.base.numbers import number_of
+from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
+from quorate.values.collections.members import Members, PagedMembers
+from quorate.values.elements.elements import HASH, elements_of, elements_of_type, value_of
+from quorate.values.indexes import item_keys
+from quorate.values.indexes.declarations import Index
+from quorate.values.indexes.item_keys import PART_END, escaped
+from quorate.values.intent_types import Pending
+from quorate.values.pages import layout
+from quorate.values.pages.page_set import PageSet
+from quorate.values.plain.results import got
+from quorate.values.transactions.intents import if_committed
+
+TEXT_BYTES_MAX: Final = 1_024
+"""Only this many bytes of a text are indexed. Query values must be shorter, so the cut changes no result."""
+_EXPONENT_BIAS: Final = 1 << 62
+_COMPLEMENT: Final = bytes(range(255, -1, -1))
+_NO_JSON: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_string: Final = msgspec.json.Decoder(str).decode
+_attribute: Final = msgspec.json.Decoder(dict[str, str]).decode
+
+
+def term_of(index: Index, text: bytes) -> bytes | None:
+    """The term for a field's value, or None if the index is on numbers and the value is not a number."""
+    if index.type == "text":
+        return escaped(text[:TEXT_BYTES_MAX]) + PART_END
+    number = number_of(text)
+    return None if number is None else escaped(_ordered(Decimal(number))) + PART_END
+
+
+def _ordered(number: Decimal) -> bytes:
+    if not number:
+        return b"\x02"
+    digits = "".join(map(str, number.as_tuple().digits)).rstrip("0").encode()
+    size = (number.adjusted() + _EXPONENT_BIAS).to_bytes(8, "big") + digits
+    return b"\x01" + size.translate(_COMPLEMENT) + b"\xff" if number.is_signed() else b"\x03" + size
+
+
+def shown_terms(index: Index, siblings: Sequence[Sibling], members: Members) -> set[bytes]:
+    """The terms of the value that a read has returned. Raises `PagesMissing`."""
+    return _of_documents(index, _documents(siblings)) | _of_hash(index, members)
+
+
+def possible_terms(
+    indexes: Sequence[Index], key: bytes, stored: Record, pending: Pending | None, pages: PageSet
+) -> list[set[bytes]]:
+    """For each index, all terms that a read of this stored record could show. Raises `PagesMissing`."""
+    records = [stored]
+    if pending is not None and pending.intent is not None and pending.intent.write:
+        fields = {HASH + index.field.encode() for index in indexes}
+        records.append(if_committed(key, stored, pending.intent, pages, fields))
+    documents = _documents([one for record in records for one in record.siblings if one.kind != TOMBSTONE])
+    found = [_of_documents(index, documents) for index in indexes]
+    for record in records:
+        if record.elements and elements_of_type(record.elements, HASH):
+            members = _members(record, pages)
+            for index, terms in zip(indexes, found, strict=True):
+                terms.update(_of_hash(index, members), _of_assignments(index, record, pages))
+    return found
+
+
+def _documents(siblings: Iterable[Sibling]) -> list[dict[str, msgspec.Raw]]:
+    """Parse the siblings that are JSON objects. The content type is ignored, because Redis clients send none."""
+    found = []
+    for sibling in siblings:
+        try:
+            found.append(_object(sibling.value))
+        except _NO_JSON:
+            continue
+    return found
+
+
+def _of_documents(index: Index, documents: Iterable[dict[str, msgspec.Raw]]) -> set[bytes]:
+    found = set()
+    for document in documents:
+        try:
+            term = _of_item(index, document) if index.attributes else _of_document(index, document)
+        except (KeyError, ValueError, ArithmeticError, *_NO_JSON):
+            continue  # The field is absent or has another type.
+        if term is not None:
+            found.add(term)
+    return found
+
+
+def _of_document(index: Index, document: dict[str, msgspec.Raw]) -> bytes | None:
+    *outer, name = index.field.split(".")
+    for part in outer:
+        document = _object(document[part])
+    text = bytes(document[name])
+    if text[:1] in b"[{n":
+        return None
+    return term_of(index, _string(text).encode() if text[:1] == b'"' else text)
+
+
+def _of_item(index: Index, document: dict[str, msgspec.Raw]) -> bytes | None:
+    item = {name: _attribute(document[name]) for name, _ in index.attributes}
+    return item_keys.term_of(item, index.attributes)
+
+
+def _members(record: Record, pages: PageSet) -> Members:
+    """The members of a record's collection as readers see them, ignoring its expiry."""
+    collection = got(record, 0, 0).collection
+    if collection is None:
+        return Members()
+    return PagedMembers(pages, collection) if collection.is_paged else Members(collection.elements)
+
+
+def _of_hash(index: Index, members: Members) -> set[bytes]:
+    elements = () if index.attributes else members.named(HASH + index.field.encode())
+    return _of_texts(index, [value_of(elements)] if elements else [])
+
+
+def _of_assignments(index: Index, record: Record, pages: PageSet) -> set[bytes]:
+    """The terms of all concurrent values of a hash field. Any of them may win once the replicas' records are merged."""
+    if index.attributes:
+        return set()
+    name, elements = HASH + index.field.encode(), elements_of_type(record.elements, HASH)
+    named = (
+        layout.named(pages, elements[0], [name]).get(name, ())
+        if layout.are_paged(elements)
+        else elements_of(elements, name)
+    )
+    return _of_texts(index, [element.value for element in named])
+
+
+def _of_texts(index: Index, values: Iterable[object]) -> set[bytes]:
+    terms = [term_of(index, value) for value in values if isinstance(value, bytes)]
+    return {term for term in terms if term is not None}

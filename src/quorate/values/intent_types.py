@@ -1,0 +1,74 @@
+"""What transactions store in `conflicts=none` records and send with puts. `values.transactions.protocol` explains the
+terms."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta
+
+from quorate.base.limits import COMMIT_RECORDS_MAX
+from quorate.base.ranges import Body, Bucket, Count, Hash, Key, Number, WaitMs
+from quorate.dynamo.versions.record_types import VersionVector
+
+KeyName = tuple[Bucket, Key]
+
+
+class Intent(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Reserves a key for a transaction, and holds the pending write. The key `primary` records whether the transaction
+    commits."""
+
+    transaction: Hash
+    coordinator: Number
+    primary: KeyName
+    version: VersionVector
+    """The clock that the primary key must still have for the commit to succeed."""
+    patience_ms: Count = 0
+    """How long a healthy coordinator may need to commit. Other nodes may abort the transaction after that."""
+    now_ms: Count = 0
+    ttl_ms: Count = 0
+    """The Unix time and the bucket's default TTL when the intent was stored. The write is applied with these values."""
+    write: Body = b""
+    """The encoded `PutRequest` to apply on commit; empty if the transaction only read this key."""
+
+
+class CommitRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Shows that a transaction has committed. It is stored in the one key that decides the transaction (the primary).
+
+    `keys` are the other written keys, which may still hold the transaction's pending writes.
+    """
+
+    transaction: Hash
+    keys: tuple[KeyName, ...]
+
+
+class Pending(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The state of unfinished transactions in one key's record."""
+
+    intent: Intent | None = None
+    commit_records: Annotated[tuple[CommitRecord, ...], Meta(max_length=COMMIT_RECORDS_MAX)] = ()
+
+
+class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Makes a put a step of a transaction. `values.transactions.protocol` lists the actions."""
+
+    action: Annotated[int, Meta(ge=1, le=14)]
+    transaction: Hash = 0
+    """The transaction's id. In a `RESERVE`, the number of the member that runs the transaction."""
+    ticket: Hash = 0
+    intent: Intent | None = None
+    keys: tuple[KeyName, ...] = ()
+    """In a `COMMIT`, the other written keys, for the `CommitRecord`. In a `GUARD`, the primary key."""
+    finished: Annotated[tuple[Hash, ...], Meta(max_length=COMMIT_RECORDS_MAX)] = ()
+    """The transactions whose commit records this step removes."""
+    lease_ms: WaitMs = 0
+    """In a `RESERVE`, how long the lock lasts. In an `APPLY`, nonzero if the sender will request the disk sync
+    later."""
+    puts: Body = b""
+    """In a `COMMIT_ALL`, the encoded puts of the other keys. In a `RUN`, the program."""
+
+
+Trace = Annotated[int, Meta(ge=0, le=7)]
+"""Flags in a key's record, which show that a multi-key transaction has written the key
+(`values.transactions.traces`)."""

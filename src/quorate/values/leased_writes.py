@@ -1,0 +1,42 @@
+"""Classifies the writes that cannot merge in an always-writable bucket, and so need a lease on their key."""
+
+from __future__ import annotations
+
+from quorate.values.elements.changes import (
+    EXCHANGE,
+    LOCK_SOURCE,
+    PATCH,
+    REMOVE,
+    REMOVE_SEEN,
+    Change,
+    adopts,
+    keeps_expiry,
+)
+from quorate.values.elements.elements import EXPIRY, SORTED_SET
+from quorate.values.plain.conditional_writes import is_conditional
+
+
+def needs_lease(changes: tuple[Change, ...]) -> bool:
+    """True if these changes edit the old value, take all or part of it, have a condition, or set its TTL."""
+    first = changes[0]
+    if first.action in (PATCH, EXCHANGE, REMOVE) or keeps_expiry(changes):
+        return True
+    if adopts(changes):
+        return is_conditional(changes)
+    return bool(first.conditions) and (first.name == EXPIRY or first.name[:1] == SORTED_SET)
+
+
+def takes_data(changes: tuple[Change, ...]) -> bool:
+    """True for a pop or GETDEL."""
+    first = changes[0]
+    return (first.action == REMOVE and first.value == b"") or (first.action == EXCHANGE and first.value is None)
+
+
+def may_read_and_reset(changes: tuple[Change, ...]) -> bool:
+    """True for GETSET and SET with GET, which may read a counter and reset it."""
+    return changes[0].action == EXCHANGE and changes[0].value is not None
+
+
+def is_of_move(changes: tuple[Change, ...]) -> bool:
+    """True if these changes lock or remove the source of a move (such as RENAME), and so run under its `MOVE` lease."""
+    return changes[0].action in (LOCK_SOURCE, REMOVE_SEEN) or (adopts(changes) and not changes[1].name)

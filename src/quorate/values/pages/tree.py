@@ -1,0 +1,311 @@
+"""An ordered map as a tree of immutable pages. A tree is identified by the id of its root, and the empty tree by b"".
+
+Whether a page ends after a row depends only on that row: on a hash of its key, and on its size. So equal rows make
+equal trees, in whatever order they were written, and two versions of a tree share every page that a change has not
+touched. Noms and Dolt call this a prolly tree.
+
+Every function may raise `PagesMissing`.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from heapq import heappop, heappush
+from operator import itemgetter
+from typing import Final
+
+from xxhash import xxh3_64_intdigest
+
+from quorate.base.limits import SHORT_NAME_BYTES_MAX
+from quorate.values.pages.page_set import LEAF, PageSet, Row, Rows, row_of
+
+EMPTY: Final = b""
+_LEAF_BYTES: Final = 8_192
+"""Large rows end a leaf sooner, so that it rarely exceeds this size. It is part of the stored format."""
+_LONG_KEY_BYTES: Final = SHORT_NAME_BYTES_MAX + 8
+"""A parent repeats the keys of its children, so it has few with longer keys. The 8 bytes are for a score."""
+_FEW_EDITS: Final = 2
+"""With at most this many edits, `_edited_in_leaf` is tried first. It is 2 because changing a member's score in a sorted
+set removes one row and adds another."""
+_oldest: Final = itemgetter(3)
+_newest: Final = itemgetter(4)
+
+Edits = Mapping[bytes, Row | None]
+"""Maps a key to its new row, or to None to remove it."""
+
+
+def ends_page(level: int, row: Row, fanout: int) -> bool:
+    draw = xxh3_64_intdigest(row[0], level)
+    if level:
+        return not draw % (fanout if len(row[0]) <= _LONG_KEY_BYTES else 2)
+    return draw % _LEAF_BYTES < _LEAF_BYTES // fanout + len(row[0]) + len(row[1])
+
+
+def summary(pages: PageSet, root: bytes) -> Row:
+    """The row that would refer to `root` in a parent: the tree's last key, row count and range of times."""
+    return row_of(root, pages.get(root))
+
+
+def find(pages: PageSet, root: bytes, key: bytes) -> Row | None:
+    if not root:
+        return None
+    rows = _page_of(pages, root, key, 0)
+    at = bisect_left(rows, (key,))
+    return rows[at] if at < len(rows) and rows[at][0] == key else None
+
+
+def find_all(pages: PageSet, root: bytes, keys: Iterable[bytes]) -> dict[bytes, Row]:
+    """The rows of those `keys` that exist. It descends level by level, so that missing pages are reported together."""
+    found: dict[bytes, Row] = {}
+    listed = list(keys)
+    if len(listed) == 1:
+        only = find(pages, root, listed[0])
+        return found if only is None else {listed[0]: only}
+    wanted = {root: listed} if root else {}
+    while wanted:
+        below: dict[bytes, list[bytes]] = {}
+        for page, rows in zip(wanted, pages.get_all(list(wanted)), strict=True):
+            for key in wanted[page]:
+                at = bisect_left(rows, (key,))
+                if page[0] != LEAF:
+                    below.setdefault(rows[min(at, len(rows) - 1)][1], []).append(key)
+                elif at < len(rows) and rows[at][0] == key:
+                    found[key] = rows[at]
+        wanted = below
+    return found
+
+
+def index(pages: PageSet, root: bytes, key: bytes) -> int:
+    """The number of keys in the tree that sort before `key`."""
+    before, page = 0, root
+    while page:
+        rows = pages.get(page)
+        at = bisect_left(rows, (key,))
+        before += sum([row[2] for row in rows[:at]])
+        page = rows[at][1] if at < len(rows) and page[0] != LEAF else EMPTY
+    return before
+
+
+def between(pages: PageSet, root: bytes, begin: int, end: int) -> Iterator[Row]:
+    """The rows at the positions begin ≤ position < end."""
+    starts = {root: 0} if root and begin < end else {}
+    while starts:
+        below: dict[bytes, int] = {}
+        for (page, start), rows in zip(starts.items(), pages.get_all(list(starts)), strict=True):
+            if page[0] == LEAF:
+                yield from rows[max(0, begin - start) : end - start]
+                continue
+            at = start
+            for row in rows:
+                if at >= end:
+                    break
+                if at + row[2] > begin:
+                    below[row[1]] = at
+                at += row[2]
+        starts = below
+
+
+def written_since(pages: PageSet, root: bytes, time: int) -> Iterator[Row]:
+    """The rows whose newest time is at least `time`. Older subtrees are not read."""
+    ids = [root] if root else []
+    while ids:
+        below: list[bytes] = []
+        for page, rows in zip(ids, pages.get_all(ids), strict=True):
+            if page[0] == LEAF:
+                yield from [row for row in rows if row[4] >= time]
+            else:
+                below += [row[1] for row in rows if row[4] >= time]
+        ids = below
+
+
+def leaves(pages: PageSet, root: bytes, after: bytes, is_wanted: Callable[[Row], bool]) -> Iterator[Rows]:
+    """For each leaf in order, its rows with keys above `after`. Subtrees whose row fails `is_wanted` are skipped."""
+
+    def below(ids: list[bytes]) -> Iterator[Rows]:
+        for page, rows in zip(ids, pages.get_all(ids), strict=True):
+            if page[0] != LEAF:
+                yield from below([row[1] for row in rows if row[0] > after and is_wanted(row)])
+            elif rows[-1][0] > after:
+                yield [row for row in rows if row[0] > after]
+
+    return below([root] if root else [])
+
+
+def times_without(pages: PageSet, root: bytes, keys: Container[bytes]) -> list[int]:
+    """The oldest and the newest time among the rows whose keys are not in `keys`. There must be such a row."""
+
+    def least(time_of: Callable[[Row], int]) -> int:
+        time, page, waiting = 0, root, list[tuple[int, int, bytes]]()
+        while page:
+            height = LEAF - page[0]
+            for row in pages.get(page):
+                if height or row[0] not in keys:
+                    heappush(waiting, (time_of(row), height, row[1] if height else EMPTY))
+            time, _, page = heappop(waiting)
+        return time
+
+    return [least(lambda row: row[3]), -least(lambda row: -row[4])]
+
+
+def differences(
+    pages: PageSet, left: bytes, right: bytes, after: bytes = EMPTY
+) -> Iterator[tuple[Row | None, Row | None]]:
+    """Each pair of rows in which two trees differ, for the keys above `after`, in order. Shared pages are not read."""
+    mine, theirs = [[(LEAF - root[0] + 1, summary(pages, root))] if root else [] for root in (left, right)]
+    while mine or theirs:
+        one, other = mine[-1] if mine else None, theirs[-1] if theirs else None
+        if one == other:
+            mine.pop()
+            theirs.pop()
+        elif one is not None and one[0] and (other is None or (one[0], other[1][0]) >= (other[0], one[1][0])):
+            _open(pages, mine, after)
+        elif other is not None and other[0]:
+            _open(pages, theirs, after)
+        else:
+            key = min([side[1][0] for side in (one, other) if side is not None])
+            first, second = [side.pop()[1] if side and side[-1][1][0] == key else None for side in (mine, theirs)]
+            yield first, second
+
+
+def _open(pages: PageSet, stack: list[tuple[int, Row]], after: bytes) -> None:
+    """Replace the top (level, row) of `stack` by the rows of that row's child."""
+    level, row = stack.pop()
+    stack += [(level - 1, child) for child in reversed(pages.get(row[1])) if child[0] > after]
+
+
+def edited(pages: PageSet, root: bytes, edits: Edits, fanout: int) -> bytes:
+    """Apply `edits`, and return the new root. The new pages are added to `pages.made`."""
+    if not edits:
+        return root
+    if root and root not in pages.made:
+        pages.sources[root] = None
+    if root and len(edits) <= _FEW_EDITS:
+        others = {}
+        for key, row in edits.items():
+            if (after := _edited_in_leaf(pages, root, key, row, fanout)) is None:
+                others[key] = row
+            else:
+                root = after
+        if not others:
+            return root
+        edits = others
+    level, height = 0, LEAF - root[0] + 1 if root else 0
+    while level < height:
+        edits = _edit_level(pages, root, level, edits, fanout)
+        level += 1
+    rows = [row for _, row in sorted(edits.items()) if row is not None]
+    while len(rows) > 1 or (rows and not level):
+        rows = _split(pages, level, rows, range(len(rows)), fanout)
+        level += 1
+    root = rows[0][1] if rows else EMPTY
+    while root and root[0] != LEAF and len(only := pages.get(root)) == 1:
+        root = only[0][1]
+    return root
+
+
+def _edit_level(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: int) -> Edits:
+    """Rewrite the pages of one level that `edits` touch. Returns the edits for the level above."""
+    last_key = pages.get(root)[-1][0]
+    above: dict[bytes, Row | None] = {}
+    waiting = sorted(edits, reverse=True)
+    while waiting:
+        rows: Rows = []
+        may_end: list[bytes] = []
+        start = waiting[-1]
+        while True:
+            old = _page_of(pages, root, start, level)
+            end = old[-1][0]
+            rows += old
+            may_end.append(end)
+            above.setdefault(end, None)
+            while waiting and (waiting[-1] <= end or end == last_key):
+                may_end.append(waiting.pop())
+                _put(rows, may_end[-1], edits[may_end[-1]])
+            if end == last_key or not rows or ends_page(level, rows[-1], fanout):
+                break
+            start = end + b"\0"  # The page has lost the row that ended it, so it is joined with the next.
+        places = sorted({bisect_left(rows, (key,)) for key in may_end} - {len(rows)})
+        for row in _split(pages, level, rows, places, fanout):
+            above[row[0]] = row
+    return above
+
+
+def _edited_in_leaf(pages: PageSet, root: bytes, key: bytes, row: Row | None, fanout: int) -> bytes | None:
+    """The fast path for one edit. Returns the new root, or None if the edit would split or join pages."""
+    path: list[tuple[bytes, Rows, int]] = []
+    page, wanted, is_last = root, (key,), True
+    while True:
+        rows = pages.get(page)
+        at = bisect_left(rows, wanted, 0, len(rows) - 1)
+        is_last = is_last and at == len(rows) - 1
+        if page[0] == LEAF:
+            break
+        path.append((page, rows, at))
+        page = rows[at][1]
+    near = rows[at]
+    old = near if near[0] == key else None
+    if old == row:
+        return root
+    # The tree's last row always ends a page, whatever its hash.
+    new: Rows = []
+    if row is None:
+        fits = at < len(rows) - 1 or (is_last and at > 0)
+    elif old is not None:
+        new, fits = [row], ends_page(0, row, fanout) == ends_page(0, old, fanout)
+    else:
+        new = [row, near] if key < near[0] else [near, row]
+        fits = not ends_page(0, new[0], fanout)
+    if not fits:
+        return None
+    page, rows = pages.make_changed(page, rows, at, new)
+    while path:
+        parent, above, at = path.pop()
+        before = above[at]
+        after = _row_after(before, page, rows, old, row)
+        page, rows = pages.make_changed(parent, above, at, [after])
+        old = before
+        row = after
+    return page
+
+
+def _row_after(before: Row, page: bytes, rows: Rows, old: Row | None, new: Row | None) -> Row:
+    """The parent's row after `new` has replaced `old` in `page`. Unlike `row_of`, it rarely scans all rows."""
+    _, _, count, oldest, newest = before
+    if old is not None:
+        count -= old[2]
+        others_are_alike = oldest == newest and len(rows) > 1
+        if not others_are_alike and old[3] == oldest and (new is None or new[3] > oldest):
+            oldest = min(map(_oldest, rows))
+        if not others_are_alike and old[4] == newest and (new is None or new[4] < newest):
+            newest = max(map(_newest, rows))
+    if new is None:
+        return rows[-1][0], page, count, oldest, newest
+    return rows[-1][0], page, count + new[2], min(oldest, new[3]), max(newest, new[4])
+
+
+def _put(rows: Rows, key: bytes, row: Row | None) -> None:
+    at = bisect_left(rows, (key,))
+    rows[at : at + (at < len(rows) and rows[at][0] == key)] = () if row is None else (row,)
+
+
+def _split(pages: PageSet, level: int, rows: Rows, places: Iterable[int], fanout: int) -> Rows:
+    """Divide `rows` into pages, which may end only at `places`. Returns the rows that refer to these pages."""
+    made, begin = [], 0
+    for at in places:
+        if ends_page(level, rows[at], fanout):
+            made.append(pages.add(level, rows[begin : at + 1]))
+            begin = at + 1
+    if begin < len(rows):
+        made.append(pages.add(level, rows[begin:]))
+    return made
+
+
+def _page_of(pages: PageSet, root: bytes, key: bytes, level: int) -> Rows:
+    """The rows of the page at this level that contains `key`, or would contain it."""
+    page, wanted = root, (key,)
+    while True:
+        rows = pages.get(page)
+        if page[0] == LEAF - level:
+            return rows
+        page = rows[bisect_left(rows, wanted, 0, len(rows) - 1)][1]

@@ -1,0 +1,45 @@
+"""Orders conditional writes in an always-writable bucket: COPY without REPLACE, and edits in the dashboard.
+
+The coordinator checks the condition under the key's lease. But a SET needs no lease, and any replica can coordinate it.
+The later timestamp then wins, or decides what GET shows. So a conditional write must be earlier than every SET that it
+has not seen:
+
+1. The request for the lease carries an HLC time, and advances the replicas' clocks past it.
+2. The coordinator then reads all usable replicas, not only a majority.
+3. The write gets the time of step 1.
+
+Whatever the wall clocks show, a replica has coordinated a SET either before step 2, or with a later time.
+
+Backdating the write by a fixed amount would not work. A replica with a slow clock would still lose its SET, and the
+write would lose to a delete that another region acknowledged before.
+"""
+
+from __future__ import annotations
+
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record_types import Record
+from quorate.storage.element_types import Expiry
+from quorate.values.elements.changes import IF_UNCHANGED, ONLY_IF_ABSENT, Change, adopts
+from quorate.values.elements.elements import expiry_elements
+from quorate.values.pages import adoption
+from quorate.values.versions.contexts import context_of
+
+
+def is_conditional(changes: tuple[Change, ...]) -> bool:
+    if adopts(changes):
+        return adoption.is_conditional(changes[1])
+    return changes[0] == ONLY_IF_ABSENT or changes[0].conditions == IF_UNCHANGED
+
+
+def can_follow(record: Record | None, time: int, now_ms: int) -> bool:
+    """True if a write to `record` can take the earlier HLC `time` as its timestamp. `time` must be after the record's
+    last write. It must also be after any TTL that has run out, or the write would count as expired."""
+    if record is None:
+        return True
+    ends = [one.expiry_ms for one in record.siblings]
+    for element in expiry_elements(record.elements):
+        if isinstance(element.value, Expiry):
+            ends.append(element.value.expiry_ms)
+        elif isinstance(element.value, int):
+            ends.append(abs(element.value))
+    return time > context_of(record).time and not any(time >> LOGICAL_BITS < end <= now_ms for end in ends)

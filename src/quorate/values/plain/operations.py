@@ -1,0 +1,60 @@
+"""Checks a put's operation id against a record, to recognise a client's retry."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from quorate.base.errors import CallerError
+from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
+from quorate.dynamo.versions.record_types import TOMBSTONE, Record, Sibling
+from quorate.values.requests import AGE_MAX_MS, AGE_UNKNOWN, PutRequest
+from quorate.values.versions.attempts import has_ended, has_operation
+from quorate.values.versions.losers import is_loser, without_losers
+
+ANOTHER_WRITE: Final = (
+    "this operation id belongs to another write of this key: give an operation id of its own for each write, and the "
+    "same one only to repeat it"
+)
+ENDED: Final = (
+    "a write with this operation id was done, and has been replaced or deleted since: give each write an operation id "
+    "of its own"
+)
+FORGOTTEN: Final = "an earlier attempt may have been done, and the key has changed too much since to tell; read the key"
+
+AGE_ASSUMED: Final = AGE_MAX_MS + AGE_MAX_MS // 2
+"""The `age_ms` that marks a retry from the old client (release 2), which sends no age. It exceeds all real ages.
+
+Such a retry is treated as recent, not as of unknown age. That release's importer flags every row as a retry, and could
+otherwise never overwrite a key that was written twice before the node started.
+"""
+
+
+def age_of(request: PutRequest) -> float:
+    """The longest time that can have passed since the client first sent the retried `request`, in milliseconds."""
+    if request.age_ms >= AGE_ASSUMED:
+        return REQUEST_TIMEOUT_MAX_MS
+    return inf if request.age_ms == AGE_UNKNOWN else request.age_ms
+
+
+def shows(record: Record | None, operation: int) -> bool:
+    """True if `record` holds the write with this id, or lists it as replaced."""
+    return record is not None and (has_operation(record, operation) is not None or has_ended(record, operation))
+
+
+def done_before(record: Record, request: PutRequest) -> Sibling | None:
+    """The sibling that an earlier attempt at `request` wrote. Raises `CallerError` if another write has used its id."""
+    done = has_operation(record, request.operation)
+    if done is not None and (
+        (done.kind == TOMBSTONE) != request.delete
+        or done.value != request.value
+        or done.content_type != request.content_type
+    ):
+        raise CallerError(ANOTHER_WRITE)
+    return done
+
+
+def stands_alone(done: Sibling, record: Record) -> bool:
+    """True if the sibling `done` is the record's only current one, so that a retry of its put has nothing more to
+    replace."""
+    return len(record.siblings) == 1 or (len(without_losers(record.siblings)) == 1 and not is_loser(done))

@@ -1,0 +1,91 @@
+"""Turns a record into what clients see: the result of a get, or the context after a write."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from quorate.dynamo.requests import Collection, GetResult
+from quorate.dynamo.versions.record import Context, Element, Record
+from quorate.storage.element_types import Expiry
+from quorate.values.crdt.sums import (
+    effective_resets,
+    register_totals_in,
+    totals_in,
+    without_reset_increments,
+)
+from quorate.values.elements.elements import (
+    COUNTER,
+    EXPIRY,
+    LATEST,
+    OBSERVED_RESET,
+    elements_of_type,
+    latest_time,
+    shown_type,
+    with_counter,
+)
+from quorate.values.expiry.fields import summary_of
+from quorate.values.expiry.key_epochs import key_epoch_of
+from quorate.values.expiry.strings import kind_of
+from quorate.values.pages.layout import hidden_before, paged_in
+from quorate.values.versions.algebra import live_siblings
+from quorate.values.versions.contexts import client_context, context_of, with_shown
+
+
+def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> GetResult:
+    """The get result for `record`. `name` is the key's hash. With `shows`, the context lists which siblings were
+    read."""
+    if record is None:
+        return GetResult(Context({}, 0, name), [])
+    if not record.elements:
+        return GetResult(
+            client_context(record, name) if shows else context_of(record, name), live_siblings(record, now_ms)
+        )
+    found = key_epoch_of(record, now_ms)
+    marks = effective_resets(record.elements, found.since)
+    elements = without_reset_increments(found.elements, marks)
+    shown, kind = shown_type(found.siblings, elements), kind_of(found.expiry_ms, found.own)
+    if shown not in (b"", COUNTER):
+        collection = Collection(elements_of_type(elements, shown), found.expiry_ms, latest_time(record.elements), kind)
+        if collection.is_paged:
+            collection = replace(collection, hidden_before=hidden_before(record, now_ms), marks=tuple(marks.values()))
+            found.hides_fields = 0 < summary_of(paged_in(collection.elements[0]))[1] <= now_ms
+        if found.hides_fields:
+            collection = replace(collection, fields_expired_ms=now_ms)
+        return GetResult(context_with_totals(record, name, shows), [], collection)
+    siblings = with_counter(found.siblings, elements)
+    if found.since or siblings is not found.siblings or found.expiry_ms:
+        siblings = [replace(one, kind=kind, expiry_ms=found.expiry_ms) for one in siblings]
+    return GetResult(context_with_totals(record, name, shows), siblings)
+
+
+def context_with_totals(record: Record, name: int, shows: bool) -> Context:
+    """The context of `record`, including each actor's total in a counter (`values.crdt.sums`)."""
+    marks = totals_in(record.elements) if shows else register_totals_in(record.elements)
+    if record.elements and not record.siblings:
+        return Context(record.clock, latest_time(record.elements), name, (), marks, () if shows else None)
+    context = replace(context_of(record, name), marks=marks)
+    return with_shown(context, record.siblings) if shows else context
+
+
+def written_context(record: Record | None, name: int) -> Context:
+    """The context to return after a write to a counter or collection. Only for a counter does it include totals."""
+    if record is None:
+        return context_of(record, name)
+    is_counter = bool(record.elements) and record.elements[-1].name <= COUNTER
+    return context_with_totals(record, name, True) if is_counter else client_context(record, name)
+
+
+def record_of(found: GetResult) -> Record | None:
+    """Build a record from the result of a get, with the same values and TTL."""
+    clock, collection = found.context.clock, found.collection
+    if collection is None:
+        return Record(clock, found.siblings[-1:]) if found.siblings else None
+    own = found.own_expiry_ms >= 0
+    lifetime = Expiry(collection.hidden_before, collection.expiry_ms, own, bool(collection.hidden_before))
+    names = (LATEST, EXPIRY) if own else (LATEST,)
+    heads = tuple([Element(name, *collection.elements[0].dot, collection.time, lifetime) for name in names])
+    marks = [
+        Element(OBSERVED_RESET + place.to_bytes(4, "big"), *heads[0].dot, collection.time, replace(mark, reset=True))
+        for place, mark in enumerate(collection.marks)
+    ]
+    return Record(clock, [], (heads[0], *marks, *heads[1:]) + collection.elements)  # noqa: RUF005

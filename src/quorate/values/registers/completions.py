@@ -1,0 +1,176 @@
+"""A *completion record* stores the reply to a forwarded write, so that a `conflicts=none` key applies it only once.
+
+The *sender*, the node that forwards a write to the key's Paxos proposer, numbers it with a `Delivery`. If the proposer
+stops responding, the sender repeats the write at another replica, with the same number. The key's record (its
+*register*) stores the reply together with the write's effect, so any later proposer finds both or neither.
+
+Each delivery also has a *floor*: the number of the sender's oldest unanswered write of the key. The register drops the
+completion records below the floor, and refuses those numbers from then on. So it keeps about one record per sender, and
+needs no clock. The idea comes from RIFL (Lee et al., SOSP 2015). A list of the last N replies would not do: a busy key
+overruns any N before the sender gives up on a silent proposer.
+
+A refused repeat leaves a completion record without a reply, which stops an earlier attempt that is still in flight.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.failure import Failure
+from quorate.base.limits import KIB
+from quorate.dynamo.requests import GetResult, PutResult
+from quorate.values.plain.operations import FORGOTTEN
+from quorate.values.registers.register_types import ForwardResult, Sender
+from quorate.values.requests import Delivery, PutRequest
+
+REPLIES_BYTES_MAX: Final = 256 * KIB
+"""Maximum total size of the replies that one register stores."""
+SMALL_REPLY_BYTES: Final = 256
+"""A reply up to this size is stored even if the register's replies exceed their total limit."""
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(PutResult).decode
+
+_NEVER: Final = -1
+"""A restart count below any real one (`node.admin.peers.incarnations`). Marks a sender that has no completion
+records."""
+_TOO_LARGE: Final = b"\xc0"
+"""Stored in place of a reply that is too large. It still shows that the write was applied."""
+_SUPERSEDED: Final = Failure("unknown", "the node that forwarded this write has repeated it, or has given it up")
+_REPLY_LOST: Final = Failure("unknown", "the write was done, but its reply was lost and was too large to store")
+
+
+def is_final(failure: Failure) -> bool:
+    """True if repeating the write again cannot reveal whether it was applied."""
+    return any(message in failure.message for message in (_SUPERSEDED.message, _REPLY_LOST.message, FORGOTTEN))
+
+
+class _Ledger:
+    """One sender's completion records: the mutable form of a `Sender`."""
+
+    __slots__ = ("floor", "incarnation", "results")
+
+    def __init__(self, sender: Sender | None) -> None:
+        self.incarnation: int = _NEVER if sender is None else sender.incarnation
+        self.floor: int = 0 if sender is None else sender.floor
+        self.results: dict[int, ForwardResult] = {} if sender is None else {one.number: one for one in sender.results}
+
+
+class CompletionRecords:
+    """One register's completion records while a proposer changes them. A sender's records are unpacked on first use."""
+
+    __slots__ = ("_bytes", "_ledgers", "_senders", "changed")
+
+    def __init__(self, senders: tuple[Sender, ...]) -> None:
+        self._senders: dict[int, Sender] = {}
+        self._ledgers: dict[int, _Ledger] = {}
+        self._bytes = 0
+        self.changed = False
+        for sender in senders:
+            self._senders[sender.member] = sender
+            for completion in sender.results:
+                self._bytes += len(completion.reply)
+
+    def earlier(self, delivery: Delivery) -> PutResult | Failure | None:
+        """Return the reply to a write that has already run or been superseded, or None if it must be applied now."""
+        ledger, incarnation, number = self._ledger(delivery.member), delivery.incarnation, delivery.number
+        if ledger.incarnation < incarnation:
+            return None
+        if ledger.incarnation > incarnation or number < ledger.floor:
+            return _SUPERSEDED
+        completion = ledger.results.get(number)
+        if completion is None:
+            return None
+        if not completion.reply:
+            return _SUPERSEDED if delivery.attempt < completion.attempt else None
+        try:
+            result: PutResult = _decode(completion.reply)
+        except msgspec.DecodeError:
+            return _REPLY_LOST
+        return result
+
+    def has_room_for(self, size: int) -> bool:
+        return size <= SMALL_REPLY_BYTES or self._bytes + size <= REPLIES_BYTES_MAX
+
+    def can_store(self, result: PutResult) -> bool:
+        return self.has_room_for(len(_encode(result)))
+
+    def note(self, delivery: Delivery, request: PutRequest, result: PutResult | Failure) -> None:
+        """Store the result of a write that has just been applied or refused."""
+        results, number = self._advance(delivery), delivery.number
+        reply = b""
+        if isinstance(result, PutResult) and result.done:
+            if result.before is not None and not request.condition:
+                result = replace(result, before=_without_values(result.before))
+            reply = _encode(result)
+            if not self.has_room_for(len(reply)):
+                reply = _TOO_LARGE
+        results[number] = ForwardResult(number, delivery.attempt, reply)
+        self._bytes += len(reply)
+        self.changed = True
+
+    def _ledger(self, member: int) -> _Ledger:
+        ledger = self._ledgers.get(member)
+        if ledger is None:
+            ledger = self._ledgers[member] = _Ledger(self._senders.get(member))
+        return ledger
+
+    def _advance(self, delivery: Delivery) -> dict[int, ForwardResult]:
+        """Drop the completion records that the sender no longer needs, and return its remaining ones."""
+        ledger, incarnation, floor = self._ledger(delivery.member), delivery.incarnation, delivery.floor
+        results, restarted = ledger.results, ledger.incarnation < incarnation
+        if restarted or ledger.floor < floor:
+            ledger.incarnation, ledger.floor = incarnation, floor
+            for number in [number for number in results if restarted or number < floor]:
+                self._bytes -= len(results.pop(number).reply)
+        return results
+
+    def stored(self, members: Container[int]) -> tuple[Sender, ...]:
+        """Return the completion records in their stored form, without those of nodes that have left the cluster."""
+        senders = self._senders
+        for member, ledger in self._ledgers.items():
+            if ledger.incarnation != _NEVER:
+                senders[member] = Sender(member, ledger.incarnation, ledger.floor, tuple(ledger.results.values()))
+        return tuple([sender for member, sender in senders.items() if member in members])
+
+
+def _without_values(before: GetResult) -> GetResult:
+    """Drop the values from a key's previous state. An unconditional TTL change needs only the key's existence and
+    TTL."""
+    collection = before.collection
+    if collection is not None:
+        collection = replace(collection, elements=(replace(collection.elements[0], value=None),), marks=())
+    return GetResult(before.context, [replace(sibling, value=b"") for sibling in before.siblings], collection)
+
+
+class Deliveries:
+    """Numbers the writes that this node forwards, and tracks those that have no reply yet."""
+
+    __slots__ = ("_last", "_member", "_open")
+
+    def __init__(self, member: int) -> None:
+        self._member = member
+        self._last = 0
+        self._open: dict[tuple[bytes, bytes], list[int]] = {}
+        """(bucket, key) → the numbers of its unanswered writes, in ascending order."""
+
+    def open(
+        self, request: PutRequest, reply: Callable[[Any], None], incarnation: int, ring_version: int
+    ) -> tuple[PutRequest, Callable[[Any], None]]:
+        """Give `request` the next number, and return it with a wrapped `reply` that marks the write as answered."""
+        self._last = number = self._last + 1
+        key = (request.bucket, request.key)
+        numbers = self._open.setdefault(key, [])
+        numbers.append(number)
+
+        def close(result: Any) -> None:
+            numbers.remove(number)
+            if not numbers:
+                del self._open[key]
+            reply(result)
+
+        return replace(request, delivery=Delivery(self._member, incarnation, number, numbers[0], ring_version)), close

@@ -1,0 +1,351 @@
+"""Applies requests in order to a *register*, a `conflicts=none` key, without any IO. Proposers and transactions use it.
+
+A register has no concurrent versions, so every write replaces the whole value and has an exact outcome. Each version
+still gets a dot. No later proposal reuses the actor of an undecided one, so a context matches exactly one state.
+
+Expiry is a write too: the first request that finds the value expired deletes it. So a node whose clock is behind cannot
+bring the value back.
+
+The register remembers the operation ids of recent writes. A retry of such a write is answered as done, even if its
+condition no longer holds. The proposer refuses older retries (`replica.retries.recent_operations`). The id of a refused
+retry is remembered too, because an earlier attempt may still arrive when the condition holds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError, WrongType
+from quorate.base.failure import Failure
+from quorate.base.keyspace import key_hash
+from quorate.base.limits import ENDED_MAX, REGISTER_OPERATIONS_MAX
+from quorate.base.ports import Clock
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
+from quorate.dynamo.versions.record import TOMBSTONE, Actor, Context, Dot, Record
+from quorate.dynamo.versions.version_vectors import end_of_block
+from quorate.values.collections.partial_records import RecordWrite
+from quorate.values.elements.changes import (
+    ALWAYS,
+    IF_ABSENT,
+    IF_GREATER,
+    IF_LESS,
+    IF_PRESENT,
+    IF_UNCHANGED,
+    Change,
+    is_long,
+)
+from quorate.values.elements.elements import EXPIRY, has_names
+from quorate.values.expiry.key_epochs import has_expired
+from quorate.values.expiry.strings import kind_of, resolve_expiry
+from quorate.values.pages.incremental_write import IncrementalWrite, NeedsSteps
+from quorate.values.pages.layout import roots_of
+from quorate.values.pages.page_set import PageSet
+from quorate.values.plain.operations import ENDED, done_before
+from quorate.values.plain.results import got
+from quorate.values.registers.completions import CompletionRecords
+from quorate.values.registers.register_types import Register, Sender
+from quorate.values.registers.registers import operations_of, shortened
+from quorate.values.requests import Delivery, PutRequest
+from quorate.values.versions.algebra import update
+from quorate.values.versions.attempts import has_ended, with_needed_retries
+from quorate.values.versions.contexts import context_of
+from quorate.values.versions.retention import has_long_list
+from quorate.values.versions.write_rules import Rules
+
+Request = GetRequest | PutRequest
+Result = GetResult | PutResult | Failure
+NextEvent = Callable[[Record | None], tuple[Actor, int]]
+"""Returns the actor and HLC time for the next version of a record."""
+_NO_PAGES: Final = PageSet()
+_NO_REGISTER: Final = Register({}, [])
+
+
+class RegisterValue:
+    """Applies requests to one register in memory. `record` is the value after the requests so far.
+
+    For a large collection, the caller retries after `PagesMissing` (fetch pages) or `NeedsSteps` (precompute the
+    write).
+    """
+
+    __slots__ = (
+        "_checked",
+        "_checked_ms",
+        "_clock",
+        "_completions",
+        "_name",
+        "_pending_before",
+        "_refused_before",
+        "_rules",
+        "_senders",
+        "dot",
+        "fanout",
+        "next_event",
+        "operations",
+        "pages",
+        "pending",
+        "record",
+        "refused",
+    )
+
+    def __init__(
+        self,
+        next_event: NextEvent,
+        clock: Clock,
+        key: bytes,
+        base: Record | None,
+        ttl_ms: int,
+        pages: PageSet | None = None,
+        fanout: int = 0,
+    ) -> None:
+        """`base` is the value to start from, and `ttl_ms` is the bucket's default TTL.
+
+        A collection that grows large is split into a tree of pages with this `fanout`; with 0, it is never split.
+        """
+        self.pages = pages or _NO_PAGES
+        self.fanout = 0 if pages is None else fanout
+        self.next_event = next_event
+        self._clock = clock
+        self._name = key_hash(key)
+        self._rules = Rules(ttl_ms, linear=True)
+        self.record = base
+        self.operations = operations_of(base)
+        register = base if isinstance(base, Register) else _NO_REGISTER
+        self.refused = self._refused_before = register.refused
+        self.pending = self._pending_before = register.pending
+        """The state of the key's unfinished transactions. Only `values.transactions.intents` interprets it."""
+        self._senders = register.senders
+        self._completions: CompletionRecords | None = None
+        """The stored replies to forwarded writes (`completions`), unpacked when the first such write needs them."""
+        self._checked: Record | None = None
+        self._checked_ms = 0
+        """The value and time of the last check for expiry, which is slow for collections."""
+        self.dot: Dot | None = None
+        """The dot of the latest write; None if no request has changed the value."""
+
+    @property
+    def changed(self) -> bool:
+        """True if the requests have changed anything that the register stores."""
+        if self._completions is not None and self._completions.changed:
+            return True
+        return self.dot is not None or self.refused != self._refused_before or self.pending is not self._pending_before
+
+    def now_ms(self) -> int:
+        return self._clock.wall_ms()
+
+    def ttl_ms(self) -> int:
+        return self._rules.ttl_ms
+
+    def advance(self) -> None:
+        """Give the register a new version with the same value and TTL."""
+        record = self.record
+        if record is not None and record.elements:
+            actor = self.next_event(record)[0]
+            self.dot = (actor, end_of_block(record.clock.get(actor, 0)) + 1)
+            self.record = shortened(Record({**record.clock, actor: self.dot[1]}, record.siblings, record.elements))
+        elif record is not None and record.siblings:
+            last = record.siblings[-1]
+            self._write(last.value, last.content_type, last.kind, last.expiry_ms, last.operation)
+        else:
+            self._write(b"", "", TOMBSTONE, 0)
+
+    def advance_unless_changed(self, before: Record | None) -> None:
+        """Call this after a transaction's write. WATCH must notice it, even if its commands have undone each other."""
+        if before is not None and self.record is before and has_names(before.elements):
+            self.advance()
+
+    def senders(self, members: Container[int]) -> tuple[Sender, ...]:
+        """Return the stored replies to writes that `members` have forwarded. They are kept to answer retries."""
+        return self._senders if self._completions is None else self._completions.stored(members)
+
+    def apply(self, request: Request) -> Result:
+        """Apply one request, and return its result or failure."""
+        if isinstance(request, PutRequest) and request.delivery is not None:
+            return self._apply_once(request, request.delivery)
+        return self._apply(request)
+
+    def earlier(self, delivery: Delivery) -> PutResult | Failure | None:
+        """The reply to a forwarded write that has already run or been superseded, or None if it must run now."""
+        if self._completions is None:
+            self._completions = CompletionRecords(self._senders)
+        return self._completions.earlier(delivery)
+
+    def can_complete(self, result: PutResult) -> bool:
+        """False if `complete` would store only that the write was done, and not its reply."""
+        assert self._completions is not None
+        return self._completions.can_store(result)
+
+    def complete(self, delivery: Delivery, request: PutRequest, result: PutResult | Failure) -> None:
+        """Store the reply to a forwarded write for which `earlier` has returned None."""
+        assert self._completions is not None
+        if self.record is None:
+            self._write(b"", "", TOMBSTONE, 0)  # An absent key needs a tombstone to store the reply in.
+        self._completions.note(delivery, request, result)
+
+    def _apply_once(self, request: PutRequest, delivery: Delivery) -> Result:
+        earlier = self.earlier(delivery)
+        if earlier is not None:
+            return earlier
+        result = self._apply(request)
+        assert not isinstance(result, GetResult), "a put has the result of a put"
+        if delivery.attempt or (self.changed and self.record is not None):
+            self.complete(delivery, request, result)
+        return result
+
+    def delete_if_expired(self) -> None:
+        record, now_ms = self.record, self._clock.wall_ms()
+        if record is not None and (record is not self._checked or now_ms != self._checked_ms):
+            self._checked, self._checked_ms = record, now_ms
+            if has_expired(record, now_ms):
+                self._write(b"", "", TOMBSTONE, 0)
+
+    def _apply(self, request: Request) -> Result:
+        if _is_a_clients(request):
+            self.delete_if_expired()
+        try:
+            if isinstance(request, PutRequest):
+                return self._repeated(request) or self._put(request)
+            return self._read()
+        except WrongType as error:
+            return Failure("wrong type", str(error))
+        except CallerError as error:
+            return Failure("caller", str(error))
+
+    def _read(self) -> GetResult:
+        found = got(self.record, self._name, self._clock.wall_ms())
+        if found.collection is not None and self.pages.made:
+            self.pages.shown += roots_of(found.collection.elements)
+        return found
+
+    def _repeated(self, request: PutRequest) -> PutResult | Failure | None:
+        """Return the result of a write that has already run, or None. Raises `CallerError` if its id was reused."""
+        record, operation = self.record, request.operation
+        if not operation or record is None:
+            return None
+        if operation in self.refused:
+            return self._refused()
+        done = done_before(record, request)
+        if done is not None and not record.elements:
+            return self._done()
+        if done is not None or operation in self.operations or has_ended(record, operation):
+            if done is None and not request.repeated:
+                raise CallerError(ENDED)
+            return PutResult(_outdated(context_of(record, self._name)), len(record.siblings))
+        return None
+
+    def _put(self, request: PutRequest) -> PutResult:
+        if request.condition != ALWAYS and not self._meets(request):
+            if request.repeated and request.operation:
+                if self.record is None:
+                    self._write(b"", "", TOMBSTONE, 0)
+                self.refused = (*self.refused, request.operation)[-ENDED_MAX:]
+            return self._refused()
+        if request.changes:
+            return self._change(request.changes, request.condition == IF_UNCHANGED)
+        if request.delete:
+            if self.record is not None or request.condition or request.repeated:
+                self._write(b"", "", TOMBSTONE, 0, request.operation, request.repeated)
+            return self._done()
+        kind, expiry_ms = resolve_expiry(request, self._rules.ttl_ms, self._clock.wall_ms())
+        self._write(request.value, request.content_type, kind, expiry_ms, request.operation, request.repeated)
+        return self._done()
+
+    def _write(
+        self, value: bytes, content_type: str, kind: int, expiry_ms: int, operation: int = 0, repeated: bool = False
+    ) -> None:
+        """Replace the register's whole content with one value or tombstone."""
+        seen = context_of(self.record)
+        actor, time = self.next_event(self.record)
+        record = update(self.record, seen, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
+        # A record from before the bucket became `conflicts=none` may list many ids of old retries. Shorten that list.
+        if has_long_list(record):
+            record = Record(record.clock, [with_needed_retries(record.siblings[0], 0, self._rules)], record.elements)
+        self.record = shortened(record)
+        self.dot = (actor, self.record.clock[actor])
+        if operation and operation not in self.operations:
+            self.operations = (*self.operations, operation)[-REGISTER_OPERATIONS_MAX:]
+
+    def _meets(self, request: PutRequest) -> bool:
+        if request.condition == IF_UNCHANGED:
+            seen = request.context
+            if seen is None or (seen.key_hash and seen.key_hash != self._name):
+                raise CallerError(FOREIGN_CONTEXT)
+            return seen.clock == ({} if self.record is None else self.record.clock)
+        return self._read().found == (request.condition == IF_PRESENT)
+
+    def _change(self, changes: tuple[Change, ...], is_commit: bool) -> PutResult:
+        if len(changes) == 1 and changes[0].name == EXPIRY:
+            return self._change_expiry(changes[0])
+        before, outcomes = self.record, self._write_elements(changes)
+        if is_commit:
+            self.advance_unless_changed(before)
+        return self._done(outcomes)
+
+    def _write_elements(self, changes: tuple[Change, ...]) -> tuple[object, ...]:
+        event = (*self.next_event(self.record), self._clock.wall_ms())
+        if self.pages.requires_steps and is_long(changes) and self.fanout:
+            last = self.pages.incremental
+            if last is None or not last.is_of(self.record, changes, event[0], True):
+                raise NeedsSteps(IncrementalWrite(self.record, changes, event, True), self._rules)
+        write = RecordWrite(self.pages, self.record, changes, event, self._rules, self.fanout)
+        outcomes = tuple(write.elements.apply(changes))
+        if write.elements.changed:
+            self.record, self.dot = shortened(write.result()), write.elements.dot
+        return outcomes
+
+    def _change_expiry(self, change: Change) -> PutResult:
+        """Change the TTL, which gives the key a new version although its value stays."""
+        before, record, expiry_ms = self._read(), self.record, change.value
+        assert isinstance(expiry_ms, int)
+        if record is None or not before.found or not _may_expire(before, expiry_ms, change.conditions):
+            return PutResult(before.context, 0, (None,), False, before)
+        if has_names(record.elements):
+            self._write_elements((Change(change.action, EXPIRY, expiry_ms),))
+        else:
+            value = before.siblings[-1]
+            kind = kind_of(expiry_ms, True) if expiry_ms or before.own_expiry_ms or self._rules.ttl_ms else value.kind
+            self._write(value.value, value.content_type, kind, expiry_ms, value.operation)
+        return PutResult(context_of(self.record, self._name), 1, (1,), True, before)
+
+    def _refused(self) -> PutResult:
+        return PutResult(context_of(self.record, self._name), 0, (), False, self._read())
+
+    def _done(self, outcomes: tuple[object, ...] = ()) -> PutResult:
+        record = self.record
+        siblings = 0 if record is None else len(record.siblings)
+        return PutResult(context_of(record, self._name), siblings, outcomes)  # type: ignore[arg-type]
+
+
+def _is_a_clients(request: Request) -> bool:
+    """False for the no-op write that clears a stale Paxos promise (`settling`); True for all other requests.
+
+    Any replica may send that write, so it must not expire the key by that replica's clock.
+    """
+    return not isinstance(request, PutRequest) or not request.repeated or bool(request.operation)
+
+
+def _outdated(context: Context) -> Context:
+    """Return `context`, altered to match no version of the key. It answers a retried write that was since overwritten.
+
+    Its time is 0, because clients derive lock tokens from the time and must not get the current lock holder's token.
+    """
+    actor, counter = next(iter(context.clock.items()))
+    clock = {**context.clock, actor: counter - 1}
+    if counter == 1:
+        del clock[actor]
+    return replace(context, clock=clock, time=0)
+
+
+def _may_expire(before: GetResult, expiry_ms: int, conditions: int) -> bool:
+    """True if the NX, XX, GT and LT conditions allow the new expiry. A key without a TTL counts as expiring last."""
+    found = before.collection or before.siblings[-1]
+    now = found.expiry_ms or 1 << 62
+    return not (
+        (conditions & IF_ABSENT and found.expiry_ms)
+        or (conditions & IF_PRESENT and not found.expiry_ms)
+        or (conditions & IF_GREATER and expiry_ms <= now)
+        or (conditions & IF_LESS and expiry_ms >= now)
+    )

@@ -1,0 +1,216 @@
+"""Registers are the keys of `conflicts=none` buckets. This module encodes and compares their copies.
+
+A record carries the ballot under which it was written, and of two copies the one with the higher ballot wins as a
+whole. So repair, transfers and backups move registers like other records. A ballot begins with its ring version, so
+every write under a newer ring outranks those under older ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from functools import reduce
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import PeerError
+from quorate.dynamo.versions.actor import member_of
+from quorate.dynamo.versions.aliases import aliased
+from quorate.dynamo.versions.record import Actor, Record, decode_record, encode_record, finish_decoding, in_order
+from quorate.dynamo.versions.version_vectors import descends
+from quorate.storage.element_types import Paged
+from quorate.values.intent_types import Pending
+from quorate.values.registers.register_types import NO_BALLOT, Ballot, Register, Sender
+from quorate.values.versions.algebra import resolve_last_write_wins, sync
+from quorate.values.versions.attempts import representatives
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(Register).decode
+
+_WITH_TRACE: Final = 0x90 + len(Register.__struct_fields__)
+"""The first msgpack byte of a register that is encoded with all its fields. The last field, `trace`, is one byte."""
+_WITH_PENDING: Final = _WITH_TRACE - 1
+_HAS_PENDING: Final = 4
+"""A bit in an encoded register's last byte. It shows, without decoding, that a transaction on the key is unfinished."""
+
+Merge = Callable[[Record, Record], Record]
+"""Merges two records by their version vectors: `sync`, or a variant that can read the pages of large collections."""
+
+ROUND_MAX: Final = 1 << 48
+"""The highest valid round of a ballot. It is never reached, because rounds restart at 1 with each ring version."""
+CLOCK_ENTRIES_MAX: Final = 64
+
+
+def encode_register(
+    record: Record,
+    ballot: Ballot,
+    operations: tuple[int, ...] = (),
+    refused: tuple[int, ...] = (),
+    senders: tuple[Sender, ...] = (),
+    pending: Pending | None = None,
+    trace: int = 0,
+) -> bytes:
+    """Encode a register canonically. `operations` and `refused` are the ids of recent applied and refused writes."""
+    clock = record.clock
+    if not in_order(clock):
+        clock = dict(sorted(clock.items()))
+    siblings = aliased(clock, record.siblings)
+    if trace:
+        last = trace if pending is None else trace | _HAS_PENDING
+        return _encode([clock, siblings, record.elements, ballot, operations, refused, senders, pending, last])
+    if pending is not None:
+        return _encode([clock, siblings, record.elements, ballot, operations, refused, senders, pending])
+    if not senders:
+        return _encode([clock, siblings, record.elements, ballot, operations, refused])
+    return _encode([clock, siblings, record.elements, ballot, operations, refused, senders])
+
+
+def shortened(record: Record) -> Record:
+    """Drop the oldest actors from a version vector that has too many. Registers are never merged, so this is safe.
+
+    Each member's newest actors stay: a proposer looks for its own dot to learn whether an interrupted write was
+    decided.
+    """
+    clock = record.clock
+    if len(clock) <= CLOCK_ENTRIES_MAX:
+        return record
+    standing = {*[sibling.actor for sibling in record.siblings], *[element.actor for element in record.elements]}
+    for element in record.elements[-8:]:
+        if isinstance(element.value, Paged):
+            standing.update([writer[0] for writer in element.value.writers])
+    later: dict[int, int] = {}
+    """Member → how many of its actors the loop below has passed, newest first."""
+    places: list[tuple[int, Actor]] = []
+    for actor in sorted(clock, reverse=True):
+        member = member_of(actor)
+        places.append((later.get(member, 0), actor))
+        later[member] = later.get(member, 0) + 1
+    standing.update([actor for _, actor in sorted(places)[: CLOCK_ENTRIES_MAX // 2]])
+    clock = {actor: counter for actor, counter in clock.items() if actor in standing}
+    return Record(clock, record.siblings, record.elements)
+
+
+def decode_register(body: bytes) -> Register:
+    """Decode a register. A plain record gets `NO_BALLOT`. Raises `msgspec.DecodeError`."""
+    try:
+        register: Register = _decode(body)
+    except (UnicodeDecodeError, RecursionError) as error:
+        raise msgspec.DecodeError(f"no record: {error}") from error
+    finish_decoding(register)
+    return register
+
+
+def register_of_peer(body: bytes) -> Register:
+    """Decode a register that a peer has sent. Raises `PeerError` if it is invalid."""
+    try:
+        return decode_register(body)
+    except msgspec.DecodeError as error:
+        raise PeerError(f"a peer sent an unreadable record of a conflicts=none key: {error}") from error
+
+
+def latest(registers: Sequence[Record], merge: Merge = sync) -> Record:
+    """Return the current state of a key, given at least one copy.
+
+    Copies without a ballot date from when the bucket was always writable. They are merged, and the last write wins.
+    """
+    found = _counting(registers)
+    if ballot_of(found[0]) != NO_BALLOT:
+        return found[0]
+    record = resolve_last_write_wins(reduce(merge, found))
+    if len(record.siblings) < 2:
+        return record
+    return Record(record.clock, representatives(record.siblings)[:1], record.elements)
+
+
+def _counting(registers: Sequence[Record]) -> Sequence[Record]:
+    """Return the copies that determine the key's state: the one with the highest ballot, or newer ones without a
+    ballot."""
+    found = max(registers, key=ballot_of)
+    if ballot_of(found) == NO_BALLOT:
+        return registers
+    return [one for one in registers if is_later(one, found)] or [found]
+
+
+def is_later(one: Record, other: Record) -> bool:
+    """True if `one` replaces `other`, another copy of the same key.
+
+    A record without a ballot is normally the older one. It is newer if its version vector descends from the register's:
+    it was then written later, while the bucket was always writable.
+    """
+    ballot, other_ballot = ballot_of(one), ballot_of(other)
+    if NO_BALLOT in (ballot, other_ballot) and ballot != other_ballot:
+        plain, register = (one, other) if ballot == NO_BALLOT else (other, one)
+        made_of_it = plain.clock != register.clock and descends(plain.clock, register.clock)
+        return made_of_it == (plain is one)
+    return ballot > other_ballot
+
+
+def joined(bodies: Sequence[bytes], merge: Merge = sync) -> bytes:
+    """Combine encoded copies of a key into the one that a replica should store. Raises `msgspec.DecodeError`."""
+    if len(bodies) == 1:
+        return bodies[0]
+    registers = [decode_register(body) for body in bodies]
+    found = _counting(registers)
+    counting = [body for body, register in zip(bodies, registers, strict=True) if register in found]
+    if ballot_of(found[0]) != NO_BALLOT:
+        return counting[0]
+    return encode_record(reduce(merge, map(decode_record, counting)))
+
+
+def ballot_of(record: Record | None) -> Ballot:
+    return record.ballot if isinstance(record, Register) else NO_BALLOT
+
+
+def operations_of(record: Record | None) -> tuple[int, ...]:
+    return record.operations if isinstance(record, Register) else ()
+
+
+def pending_of(record: Record | None) -> Pending | None:
+    return record.pending if isinstance(record, Register) else None
+
+
+def trace_of(record: Record | None) -> int:
+    return record.trace & ~_HAS_PENDING if isinstance(record, Register) else 0
+
+
+def trace_in(body: bytes) -> int:
+    """Read from an encoded record, without decoding it, the mark that transactions leave
+    (`values.transactions.traces`)."""
+    return body[-1] & (_HAS_PENDING - 1) if body and body[0] == _WITH_TRACE else 0
+
+
+def may_have_pending(body: bytes) -> bool:
+    """False if an encoded record certainly has no unfinished transaction. This reads at most two bytes."""
+    if not body or body[0] < _WITH_PENDING:
+        return False
+    return body[0] != _WITH_TRACE or body[-1] & _HAS_PENDING != 0
+
+
+def pending_in(body: bytes) -> Pending | None:
+    """Return the unfinished transactions of an encoded record; None if it has none or is damaged."""
+    if not may_have_pending(body):
+        return None
+    try:
+        return decode_register(body).pending
+    except msgspec.DecodeError:
+        return None
+
+
+def is_being_written(body: bytes) -> bool:
+    """True if an unfinished transaction may replace the value of this encoded record."""
+    pending = pending_in(body)
+    return pending is not None and pending.intent is not None and bool(pending.intent.write)
+
+
+def is_majority(sides: Sequence[Sequence[int]], members: Collection[int]) -> bool:
+    """True if `members` include a majority of each of these sets of replicas."""
+    for side in sides:
+        if 2 * len(members) <= len(side):
+            return False
+        count = 0
+        for number in side:
+            if number in members:
+                count += 1
+        if 2 * count <= len(side):
+            return False
+    return True

@@ -1,0 +1,95 @@
+"""The put request of a full node: the paper's fields, and those for TTLs, retries, collections and transactions.
+
+Buckets with `conflicts=none` order their writes by consensus. A *pop* removes and returns an element, as LPOP does.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from quorate.base.errors import PeerError
+from quorate.base.limits import CONTEXT_TOKEN_BYTES_MAX
+from quorate.base.ranges import Count, Number
+from quorate.dynamo.quorum.messages import ForwardPlainPut
+from quorate.dynamo.requests import PlainPutRequest
+from quorate.net.checks import Checks
+from quorate.net.codec import weigh_elements
+from quorate.net.messages import LIGHT_BYTES
+from quorate.values.elements.changes import ALWAYS, IF_UNCHANGED, Changes, are_possible
+from quorate.values.intent_types import Step
+
+AGE_MAX_MS: Final = 1 << 40
+AGE_UNKNOWN: Final = -1
+FIRST_ATTEMPT: Final = -2
+"""An `age_ms` that marks a first attempt which has `repeated` set, because its retries may follow much later."""
+
+
+class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Identifies a write that `member` forwards in a `conflicts=none` bucket, so that it runs once even if resent."""
+
+    member: Number
+    incarnation: Count
+    number: Count
+    floor: Count
+    """The lowest `number` among the writes of this key for which `member` still awaits a reply."""
+    ring_version: Count
+    """The ring version at the first attempt."""
+    attempt: Count = 0
+    """How many earlier attempts may have taken effect."""
+
+
+class OriginNode(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The id of a pop or GETDEL: the client's node, its incarnation (new at each restart), and a sequence number."""
+
+    member: Number
+    incarnation: Count
+    number: Count
+
+
+class PutRequest(PlainPutRequest, frozen=True):
+    """A write of any kind. One struct has the fields of all kinds, because it is sent to peers as one flat array."""
+
+    repeated: bool = False
+    """True for a retry: an earlier attempt with the same `operation` id may already have been stored."""
+    changes: Changes = ()
+    """Changes to a counter or collection (`values.elements.changes`). A put with changes has no `value` and no
+    `operation`."""
+    condition: Annotated[int, Meta(ge=ALWAYS, le=IF_UNCHANGED)] = ALWAYS
+    """`IF_ABSENT`, `IF_PRESENT`, or `IF_UNCHANGED` since `node.common.context` was read. It needs a `conflicts=none`
+    bucket."""
+    expiry_ms: Count = 0
+    """When the value expires, in Unix milliseconds. If it is not 0, it overrides `ttl_ms`."""
+    age_ms: Annotated[int, Meta(ge=FIRST_ATTEMPT, le=2 * AGE_MAX_MS)] = AGE_UNKNOWN
+    """For a retry, the time between the first attempt and this one."""
+    delivery: Delivery | None = None
+    """Set by the node that forwards a write in a `conflicts=none` bucket."""
+    step: Step | None = None
+    """Set if the put is a step of a transaction (`values.transactions.protocol`)."""
+    keeps_expiry: bool = False
+    """True to keep the key's TTL, as SET KEEPTTL does. Concurrent changes of that TTL apply to the new value too."""
+    origin_node: OriginNode | None = None
+    """For a pop or GETDEL, the node that the client is connected to. The coordinator sends that node the data before
+    storing the removal, so that a crash cannot lose the data."""
+    is_requeue: bool = False
+    """True if the put restores popped items that never reached their client. The client's node coordinates such a put
+    itself, so that a failure of another node cannot lose the items."""
+    lock_token: Count = 0
+    """Set if the writer has locked the key for a move, such as RENAME. The put is refused if the lock has expired."""
+
+
+class ForwardPut(ForwardPlainPut, frozen=True, tag=6):
+    """A put that is forwarded to its coordinator. It extends `ForwardPlainPut` to carry the full `PutRequest`."""
+
+    request: PutRequest
+
+    def weigh(self) -> int:
+        request = self.request
+        size_bytes = len(request.value) + (0 if request.step is None else len(request.step.puts))
+        return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + size_bytes + weigh_elements(request.changes)
+
+    def check(self, checks: Checks) -> None:
+        if not are_possible(self.request.changes):
+            raise PeerError("a peer forwarded changes of elements that no node makes")

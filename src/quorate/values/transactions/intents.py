@@ -1,0 +1,263 @@
+"""Applies the steps of a transaction (`protocol`) to one key, and decides how they affect other requests.
+
+An *intent* is a pending put, stored in the key. It does not change the key's version until it is applied. Applying
+cannot fail: the put had a *trial* run when the intent was stored, the value cannot change under an intent, and the put
+runs with the time and bucket TTL of that trial.
+
+A transaction commits by writing its *primary* key, on condition that this key still has the *expected* version. So
+giving the primary a new version aborts it. A proposer may apply a step twice, so every step is idempotent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.failure import Failure
+from quorate.base.limits import COMMIT_RECORDS_MAX, PAGE_FANOUT
+from quorate.dynamo.requests import GetRequest, GetResult, Outcomes, PutResult
+from quorate.dynamo.versions.actor import ACTOR_MAX, EPOCH_MASK
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record import decode_record, encode_record
+from quorate.dynamo.versions.record_types import EMPTY_CONTEXT, Actor, Record
+from quorate.dynamo.versions.version_vectors import descends
+from quorate.values.elements.changes import ALWAYS, CLEAR, is_long
+from quorate.values.expiry.key_epochs import has_expired, lives
+from quorate.values.intent_types import CommitRecord, Intent, KeyName, Pending, Step
+from quorate.values.pages.page_set import PageSet
+from quorate.values.registers.register_types import NO_BALLOT
+from quorate.values.registers.register_values import NextEvent, RegisterValue, Request, Result
+from quorate.values.registers.registers import encode_register, pending_in, trace_in
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import (
+    ABORTED,
+    APPLY,
+    CHECK,
+    COMMIT,
+    COMMITTED,
+    DISCARD,
+    FORGET,
+    GUARD,
+    NO_VERSION,
+    OPEN,
+    PREPARE,
+    RESERVE,
+    WRITE,
+)
+from quorate.values.versions.contexts import context_of
+
+REFUSED: Final = PutResult(EMPTY_CONTEXT, 0, (), False)
+DONE: Final = PutResult(EMPTY_CONTEXT, 0)
+_NOTHING: Final = Pending()
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(PutRequest).decode
+
+_Paging = tuple[PageSet | None, int]
+"""The `pages` and `fanout` arguments of `RegisterValue`, which it needs for large collections."""
+
+
+class Blocked(NamedTuple):
+    """The result of a request that found an intent on its key, and has not run."""
+
+    intent: Intent
+    before: GetResult | None
+    """For a get, the value to return if the transaction has not committed yet. None if the request must wait."""
+
+
+def apply(value: RegisterValue, request: Request) -> Result | Blocked:
+    """Apply a transaction step, or an ordinary request to a register that may have an intent."""
+    intent = (value.pending or _NOTHING).intent
+    if not isinstance(request, PutRequest):
+        return value.apply(request) if intent is None else _get_under(intent, value, request)
+    step = request.step
+    if step is not None and step.action not in (RESERVE, WRITE):
+        return _step(value, request, step)
+    if intent is not None:
+        return Blocked(intent, None)
+    if step is not None and step.action == RESERVE:
+        found = value.apply(GetRequest(request.bucket, request.key))
+        return replace(DONE, before=found) if isinstance(found, GetResult) else found
+    return value.apply(request)
+
+
+def restored(
+    key: bytes, body: bytes, body_of: Callable[[KeyName], bytes | None], pages: PageSet | None = None
+) -> bytes:
+    """Return a record from a backup, with its intent applied if the transaction had committed, and otherwise dropped.
+
+    `body_of` reads other records of the same backup.
+    """
+    intent = (pending_in(body) or _NOTHING).intent
+    if intent is None:
+        return body
+    record: Record = decode_record(body)
+    if has_commit_record(pending_in(body_of(intent.primary) or b""), intent.transaction):
+        record = if_committed(key, record, intent, pages)
+    trace = trace_in(body)
+    return encode_register(record, NO_BALLOT, trace=trace) if trace else encode_record(record)
+
+
+def if_committed(
+    key: bytes, record: Record, intent: Intent, pages: PageSet | None, names: set[bytes] | None = None
+) -> Record:
+    """Return `record` as it will be if its intent commits. If `names` is given, only those elements need be up to
+    date."""
+    if names is not None and intent.write and is_long((write := _decode(intent.write)).changes):
+        changes = tuple([one for one in write.changes if one.name in names or one.action == CLEAR])
+        intent = replace(intent, write=_encode(replace(write, changes=changes)) if changes else b"")
+    # Write as an actor that no member has. It depends only on the transaction, so every restore gives the same version.
+    actor = ACTOR_MAX - (intent.transaction & EPOCH_MASK)
+    return _committed(record, intent, key, lambda _: (actor, 0), (pages, PAGE_FANOUT)).record or record
+
+
+def _committed(record: Record, intent: Intent, key: bytes, next_event: NextEvent, paging: _Paging) -> RegisterValue:
+    """Return the value of `record` after the put in `intent`."""
+    value = _as_prepared(record, intent, key, next_event, paging)
+    if intent.write:
+        value.apply(_decode(intent.write))
+        value.advance_unless_changed(record)
+    return value
+
+
+def has_commit_record(pending: Pending | None, transaction: int) -> bool:
+    return pending is not None and any(one.transaction == transaction for one in pending.commit_records)
+
+
+def _get_under(intent: Intent, value: RegisterValue, request: GetRequest) -> Result | Blocked:
+    if value.record is not None and has_expired(value.record, value.now_ms()):
+        return Blocked(intent, None)  # Deleting the expired value is a write, so it must wait.
+    found = value.apply(request)
+    return Blocked(intent, found) if intent.write and isinstance(found, GetResult) else found
+
+
+def _step(value: RegisterValue, request: PutRequest, step: Step) -> Result:
+    if step.action in (PREPARE, GUARD):
+        return _prepare(value, request, step)
+    if step.action == COMMIT:
+        return _commit(value, request, step)
+    if step.action in (APPLY, DISCARD):
+        _resolve(value, request.key, step)
+        return DONE
+    if step.action == FORGET:
+        _forget(value, step)
+        return DONE
+    return replace(DONE, outcomes=(_verdict(value, request, step),))
+
+
+def _prepare(value: RegisterValue, request: PutRequest, step: Step) -> Result:
+    pending, intent = value.pending or _NOTHING, step.intent
+    if intent is None:
+        return Failure("caller", "the step has no intent")
+    if pending.intent is not None:
+        if pending.intent.transaction != intent.transaction:
+            return REFUSED
+        intent = pending.intent
+    else:
+        # Record the time first, so that the key cannot expire between the version check and the put's trial run.
+        intent = replace(intent, now_ms=value.now_ms(), ttl_ms=value.ttl_ms())
+        value.delete_if_expired()
+        if request.context is not None and request.context.clock != context_of(value.record).clock:
+            return REFUSED
+    outcomes: Outcomes = ()
+    if step.action == PREPARE:
+        write = replace(request, context=None, condition=ALWAYS, step=None)
+        trial = _as_prepared(value.record, intent, request.key, _trial_event, (value.pages, value.fanout)).apply(write)
+        if not isinstance(trial, PutResult):
+            return trial
+        intent, outcomes = replace(intent, write=_encode(write)), trial.outcomes[:1]
+    if value.record is None:
+        value.record = Record({}, [])  # The intent needs a record. An empty one has the same version as an absent key.
+    _set(value, intent, pending.commit_records)
+    return replace(DONE, outcomes=outcomes)
+
+
+def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
+    if has_commit_record(value.pending, step.transaction):
+        return DONE
+    _forget(value, step)
+    pending = value.pending or _NOTHING
+    if pending.intent is not None:
+        return REFUSED
+    if len(pending.commit_records) >= COMMIT_RECORDS_MAX:
+        return Failure("overloaded", "too many transactions on this key are unfinished", [], 100)
+    result = value.apply(request)
+    if not isinstance(result, PutResult):
+        return result
+    if not result.done:
+        return REFUSED
+    if value.dot is None:
+        # Create a version even if nothing changed. A Paxos retry looks for it, to learn whether this commit succeeded.
+        value.advance()
+    _set(value, None, (*pending.commit_records, CommitRecord(step.transaction, step.keys)))
+    return DONE
+
+
+def _verdict(value: RegisterValue, request: PutRequest, step: Step) -> int:
+    if has_commit_record(value.pending, step.transaction):
+        return COMMITTED
+    record, expected = value.record, (request.context or EMPTY_CONTEXT).clock
+    clock = context_of(record).clock
+    if clock == expected:
+        if step.action == CHECK:
+            return OPEN
+        value.advance()
+    elif not (clock and expected) and not (record is not None and lives(record, value.now_ms())):
+        # Write a new tombstone, so that the commit must fail. Otherwise garbage collection could remove or restore a
+        # tombstone, and give the key the expected version again.
+        value.advance()
+    elif expected != NO_VERSION and not descends(clock, expected):
+        # The expected version may be a Paxos proposal that is still undecided. Write a new version, so that it can
+        # never be decided.
+        value.advance()
+    return ABORTED
+
+
+def _resolve(value: RegisterValue, key: bytes, step: Step) -> None:
+    pending = value.pending or _NOTHING
+    intent = pending.intent
+    if intent is None or intent.transaction != step.transaction or value.record is None:
+        return
+    if step.action == APPLY:
+        after = _committed(value.record, intent, key, value.next_event, (value.pages, value.fanout))
+        value.record, value.dot = after.record, after.dot or value.dot
+    _set(value, None, pending.commit_records)
+
+
+def _forget(value: RegisterValue, step: Step) -> None:
+    if value.pending is not None and step.finished:
+        kept = [one for one in value.pending.commit_records if one.transaction not in step.finished]
+        _set(value, value.pending.intent, tuple(kept))
+
+
+def _set(value: RegisterValue, intent: Intent | None, commit_records: tuple[CommitRecord, ...]) -> None:
+    value.pending = Pending(intent, commit_records) if intent is not None or commit_records else None
+
+
+class _StoppedClock:
+    def __init__(self, now_ms: int) -> None:
+        self._now_ms = now_ms
+
+    def wall_ms(self) -> int:
+        return self._now_ms
+
+    def monotonic_ms(self) -> float:
+        return 0.0
+
+
+def _as_prepared(
+    record: Record | None, intent: Intent, key: bytes, next_event: NextEvent, paging: _Paging
+) -> RegisterValue:
+    """Wrap `record` with a clock stopped at the intent's time, so that the put has the same result as in its trial
+    run."""
+
+    def event(before: Record | None) -> tuple[Actor, int]:
+        return next_event(before)[0], max(intent.now_ms << LOGICAL_BITS, context_of(before).time + 1)
+
+    return RegisterValue(event, _StoppedClock(intent.now_ms), key, record, intent.ttl_ms, *paging)
+
+
+def _trial_event(record: Record | None) -> tuple[Actor, int]:
+    return ACTOR_MAX, 0

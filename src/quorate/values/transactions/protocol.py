@@ -1,0 +1,239 @@
+"""The commit protocol for transactions over several `conflicts=none` keys: its steps, and its interface.
+
+1. `PREPARE` or `GUARD` stores an *intent* in every key but one, if the key is still as it was read. An intent names the
+   transaction, its remaining key (the *primary*), and the version that the primary must have.
+2. `COMMIT` writes the primary on the same condition, and adds a *commit record*. This write decides the transaction.
+3. `APPLY` or `DISCARD` removes the intents. Then `FORGET` removes the commit record.
+
+So the primary always has the *verdict*. With the commit record, the transaction is committed. Without it, it is open
+while the primary has the expected version, and aborted afterwards. Any node can `ABORT` it by giving the primary a new
+version. `intents` implements each step, and docs/internals/transactions.md gives the reasons.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, NamedTuple, Protocol
+
+from quorate.base.failure import Failure
+from quorate.dynamo.requests import GetResult, Outcomes, PutReply, PutResult
+from quorate.dynamo.versions.record_types import Context
+from quorate.values.elements.changes import IF_UNCHANGED, adopts
+from quorate.values.intent_types import KeyName, Step
+from quorate.values.pages.adoption import Builder
+from quorate.values.pages.page_set import PageSet
+from quorate.values.requests import PutRequest
+
+# The actions of a `values.intent_types.Step`.
+PREPARE: Final = 1
+"""Store the put as an intent."""
+GUARD: Final = 2
+"""Store an intent that writes nothing, for a key that was only read."""
+COMMIT: Final = 3
+CHECK: Final = 4
+"""Ask the primary for the verdict. The put's context is the version that the commit expects."""
+ABORT: Final = 5
+"""Ask the primary for the verdict, and abort the transaction if it is still open."""
+CONCLUDE: Final = 6
+"""An `ABORT` by the transaction's own coordinator, whose `COMMIT` got no answer."""
+APPLY: Final = 7
+DISCARD: Final = 8
+FORGET: Final = 9
+RESERVE: Final = 10
+"""Wait for the key's lock (`node.consistent.lock_table`), and read the key. With `w=1`, the read may skip the Paxos
+round."""
+RELEASE: Final = 11
+"""Release the key's lock without writing."""
+WRITE: Final = 12
+"""An ordinary put by the holder of the key's lock. It also releases the lock."""
+COMMIT_ALL: Final = 13
+"""Commit without intents, because all keys are in one replica group (`node.consistent.groups.commits`)."""
+RUN: Final = 14
+"""Run a whole transaction at the group's leader (`node.consistent.groups.programs`)."""
+
+NO_VERSION: Final = {1: 1}
+"""A version that no key has, because member 0 does not exist."""
+
+# The verdicts. The reply to `CHECK`, `ABORT` or `CONCLUDE` has one of them as its only outcome.
+OPEN: Final = 0
+COMMITTED: Final = 1
+ABORTED: Final = 2
+
+
+def refused_put(bucket: bytes, key: bytes) -> PutRequest:
+    """A put whose condition never holds. Its refusal, which the replicas decide, settles earlier writes."""
+    return PutRequest(bucket, key, context=Context(NO_VERSION), delete=True, condition=IF_UNCHANGED)
+
+
+def is_ordinary(step: Step | None) -> bool:
+    """True if a put with this step is an ordinary write, not a part of the commit protocol."""
+    return step is None or step.action == WRITE
+
+
+def is_repeatable(step: Step | None) -> bool:
+    """True if a numbered put with this step may be sent again, because it finds the reply to its first attempt."""
+    return step is None or step.action in (WRITE, COMMIT_ALL, RUN)
+
+
+def is_speculative(request: object) -> bool:
+    """True for a `RESERVE` whose sender accepts a value that may be undecided."""
+    if not isinstance(request, PutRequest) or request.step is None:
+        return False
+    return request.step.action == RESERVE and request.w == 1
+
+
+def needs_commit_records(step: Step | None) -> bool:
+    """True if the step needs intents or commit records. A bucket has neither while its `conflicts` is being changed."""
+    return step is not None and step.action in (PREPARE, GUARD, COMMIT, CONCLUDE)
+
+
+def needs_sync(step: Step | None) -> bool:
+    """True if a majority must sync the key before this step is answered, whatever the bucket's `durability`.
+
+    The answer causes changes in other keys. Without the sync, a power failure could undo this step and keep those
+    changes. `DISCARD` and `FORGET` need no sync, because recovery repeats them. Nor does a commit that writes only one
+    key.
+    """
+    if step is None:
+        return False
+    if step.action == COMMIT:
+        return bool(step.keys)
+    if step.action == APPLY:
+        return not step.lease_ms  # In an `APPLY`, `lease_ms` is a flag: the sender will request the sync later.
+    return step.action in (PREPARE, GUARD, CHECK, ABORT, CONCLUDE)
+
+
+def primary_of(writes: Sequence[PutRequest]) -> PutRequest:
+    """Choose the write whose key is the primary. Transactions on the same keys choose alike, so they cannot all abort.
+
+    A write that installs a prebuilt large collection (`values.pages.adoption`) is preferred, because it cannot be
+    stored as an intent.
+    """
+    conditional = [write for write in writes if write.condition]
+    return min(
+        conditional, key=lambda write: (not adopts(write.changes), write.delivery is None, write.bucket, write.key)
+    )
+
+
+class CommitRequest(NamedTuple):
+    writes: Sequence[PutRequest]
+    """One put for each written key. At least one has the condition `IF_UNCHANGED`; the others may be unconditional.
+
+    A put from `Transactions.label` becomes the primary. Its reply is stored, so a retry can learn the outcome.
+    """
+    reads: Mapping[KeyName, Context]
+    """The keys that were only read, with the versions that they must still have."""
+    ticket: int = 0
+    """The number under which the transaction holds locks (`node.consistent.lock_table`); 0 if it has none."""
+    waited_ms: int = 0
+    """Time since the transaction's first attempt. Other writers wait that much longer before they abort this
+    attempt."""
+
+
+class CommitResult(NamedTuple):
+    done: bool
+    """True if the transaction committed. Otherwise nothing was written, and another attempt may succeed."""
+    outcomes: Sequence[Outcomes] = ()
+    """For each write except the primary's, the outcome of its first change to a collection."""
+    refused: Sequence[KeyName] = ()
+    """The keys that are known to have changed, or to be held by another transaction."""
+
+
+class Watch(Protocol):
+    """Reports a change of one key."""
+
+    def wait(self, seen: Context, since_ms: int) -> None:
+        """Call the watch's `wake` once, when the key is newer than `seen`. The call may be lost, or be spurious.
+
+        Watches with a nonzero `since_ms` form a queue, oldest first. The next is woken only when the previous one has
+        called `wait` again, or `close`.
+        """
+
+    def close(self) -> None: ...
+
+
+class LeaderKeys(Protocol):
+    """A group's latest records, on which its leader runs one program. After a failure that is not the caller's, the
+    program's result and writes are dropped."""
+
+    def wall_ms(self) -> int: ...
+
+    def get(self, name: KeyName) -> GetResult | Failure: ...
+
+    def put(self, request: PutRequest) -> GetResult | PutResult | Failure: ...
+
+    def pages(self, name: KeyName) -> PageSet:
+        """Return the pages of a key that the program has read."""
+
+    def savepoint(self) -> int: ...
+
+    def roll_back(self, savepoint: int) -> None: ...
+
+
+RunProgram = Callable[[bytes, LeaderKeys], bytes | None]
+"""Runs a program without a pause. Returns its result, or None to decline it."""
+
+
+class Transactions(Protocol):
+    """The node's operations that the data layer needs for transactions and blocking commands."""
+
+    def commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
+        """Write all keys or none, at one moment between the call and the reply."""
+
+    def may_run(self, keys: Sequence[KeyName]) -> bool:
+        """True if one leader can run a program on these keys."""
+
+    def label_program(self, key: KeyName, program: bytes) -> tuple[PutRequest, Callable[[], None]]:
+        """Like `label`, for the put that takes a program to the leader of its first key. If that put is done, its
+        only outcome is the program's result."""
+
+    def serve_programs(self, run: RunProgram) -> None: ...
+
+    def read_speculatively(self, key: KeyName) -> GetResult | None:
+        """Read this node's own copy, which may be outdated or undecided. If it returns None, use a get."""
+
+    def in_one_group(self, keys: Sequence[KeyName]) -> bool:
+        """True if these keys have the same replicas and leader, so that one round can commit them."""
+
+    def reserve(
+        self, key: KeyName, ticket: int, lease_ms: int, may_speculate: bool, reply: Callable[[GetResult | None], None]
+    ) -> None:
+        """Lock a key and read it. Other writers wait until the holder writes the key, or for `lease_ms`.
+
+        `ticket` identifies the holder, and the lowest ticket gets the lock first. On a failure the reply is None, and a
+        plain get shows the reason.
+        """
+
+    def release(self, keys: Sequence[KeyName], ticket: int) -> None:
+        """Release the ticket's locks on these keys before their leases end."""
+
+    def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
+        """Number `request`, so that its retries count as one write. Call the returned function after the last retry."""
+
+    def inquiry(self, labelled: PutRequest) -> PutRequest:
+        """Return a put that finds out whether `labelled`, a put from `label`, was applied.
+
+        If so, its result has `done` set. If not, it ensures that `labelled` never runs. To repeat the question, call
+        this method with the returned put.
+        """
+
+    def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
+        """Wrap a pop or GETDEL and its reply callback, so that it removes nothing once its client has disconnected."""
+
+    def bucket_epoch(self, bucket: bytes) -> int:
+        """Return the id that changes whenever the bucket is deleted or replaced (`metadata.bucket_epochs`)."""
+
+    def completion_records_last_ms(self) -> int:
+        """Return how long the reply to a put from `label` is sure to stay stored, even if its key is deleted."""
+
+    def builder(self) -> Builder | None:
+        """Return the builder that writes large collections in steps, or None if this node does not split them into
+        pages."""
+
+    def is_awaited(self, key: KeyName) -> bool:
+        """True if a client of any node has recently been blocked in a pop from this key."""
+
+    async def await_waiters(self, keys: Sequence[KeyName]) -> None:
+        """Wait until the blocked pops of these keys have tried their current versions, for at most `PUSH_WAIT_MS`."""
+
+    def watch(self, key: KeyName, wake: Callable[[], None]) -> Watch: ...

@@ -1,0 +1,57 @@
+"""A *trace* is a flag in a record, which shows that a multi-key transaction has written the key.
+
+When members are lost, `interface.partial_transactions` must tell which buckets may hold half-applied transactions. So
+an intent (pending write) or a commit record (`protocol`) sets the trace, and every later version of the key inherits
+it. Each node notes the buckets in which it has stored a trace (`replica.registers.traced_buckets`).
+
+A flag in the ring would make a bucket's first transaction need a majority of all members. Looking for intents and
+commit records would miss a replica that got only the final value, by repair.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+
+from quorate.base.keyspace import bucket_of_storage_key
+from quorate.base.ranges import COUNT_MAX, Bucket, Count
+from quorate.values.intent_types import Pending, Trace
+
+TRACED_BUCKETS_MAX: Final = 1_000
+"""Maximum number of buckets that one node notes. With more, the node assumes that every bucket has traces."""
+
+# The bits of a trace. `values.registers.registers` uses a third bit of the same byte for another purpose.
+WRITTEN: Final = 1
+"""A transaction wrote this key together with others."""
+ACROSS_BUCKETS: Final = 2
+"""The transaction also wrote a key in another bucket."""
+ANY: Final = WRITTEN | ACROSS_BUCKETS
+
+
+class Traces(msgspec.Struct, frozen=True, array_like=True):
+    """The buckets in which one node has stored traces of transactions."""
+
+    buckets: Annotated[dict[Bucket, Trace], msgspec.Meta(max_length=TRACED_BUCKETS_MAX)] = {}
+    """Stored bucket name (`metadata.bucket_epochs`) → the union of the traces stored in that bucket."""
+    all_before: Count = 0
+    """Every bucket whose epoch (`metadata.bucket_epochs`) is below this number may have any trace."""
+    emptied: Count = 0
+    """Set only in replies: a ring version at which the sender had lost its disk
+    (`node.consistent.transactions.emptied_check`); 0 if it has not."""
+
+
+UNKNOWN_TRACES: Final = Traces({}, COUNT_MAX)
+
+
+def trace_left_by(pending: Pending, key: bytes) -> int:
+    """Return the trace that `pending` leaves in `key`. A transaction that writes only one key leaves none.
+
+    An intent knows only its transaction's primary key. So some keys may lack `ACROSS_BUCKETS`, but the primary gets it.
+    """
+    others = [name[0] for commit_record in pending.commit_records for name in commit_record.keys]
+    if pending.intent is not None and pending.intent.write:
+        others.append(pending.intent.primary[0])
+    if not others:
+        return 0
+    return WRITTEN if others.count(bucket_of_storage_key(key)) == len(others) else ANY

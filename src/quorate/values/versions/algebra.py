@@ -1,0 +1,270 @@
+"""Merges and updates records. It adds three things to `dynamo.versions.dotted_version_vectors`:
+
+- The members of collections (*elements*) merge beside the siblings (`values.elements.merge`).
+- Several *attempts* at one write, such as retries, count as one. A write that replaces one of them *ends* them all, by
+  listing their operation id in `Sibling.ended` (`values.versions.attempts`).
+- A string's TTL can change without a new version, so the change never brings back an overwritten value. The later
+  change wins. It also applies to *edits* of the value, such as APPEND (`values.versions.expiry_origins`).
+
+`sync`, with or without `resolve_last_write_wins`, is commutative, associative and idempotent. The exceptions are the
+TTLs of edits and late attempts: there the order of merges can matter, but replicas still converge.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from quorate.base.limits import (
+    CLOCK_SKEW_MAX_MS,
+    ENDED_MAX,
+)
+from quorate.dynamo.versions import dotted_version_vectors as plain
+from quorate.dynamo.versions.dotted_version_vectors import by_dot, by_time, has_seen, is_live, next_counter, winner
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS, TIME_MAX
+from quorate.dynamo.versions.record import (
+    TOMBSTONE,
+    Actor,
+    Context,
+    Record,
+    Sibling,
+)
+from quorate.dynamo.versions.record_types import BLIND
+from quorate.values.elements.merge import sync_elements, unseen_elements
+from quorate.values.versions.attempts import (
+    ends_among,
+    expiry_rank,
+    is_derived,
+    is_later_attempt,
+    latest_of,
+    names_operation,
+    representatives,
+)
+from quorate.values.versions.expiry_origins import with_latest_expiries
+from quorate.values.versions.losers import as_loser, has_loser, is_loser, without_loser_flag
+from quorate.values.versions.retention import may_have_dropped
+
+
+def sync(left: Record, right: Record) -> Record:
+    """Merge two copies of a record. If the result equals `left` or `right`, that object is returned."""
+    if left is right:
+        return left
+    if left.elements or right.elements:
+        return _sync_with_elements(left, right)
+    return _sync_siblings(left, right)
+
+
+def _sync_siblings(left: Record, right: Record) -> Record:
+    merged = plain.sync(left, right, _one_of)
+    if not _any_origin(merged.siblings) or (left.clock == right.clock and left.siblings == right.siblings):
+        return merged
+    siblings = with_latest_expiries(merged.siblings, left, right)
+    for side in (left, right):
+        if merged.clock == side.clock and siblings == side.siblings:
+            return side
+    return Record(merged.clock, siblings)
+
+
+def _sync_with_elements(left: Record, right: Record) -> Record:
+    elements = sync_elements(left, right)
+    merged = _sync_siblings(Record(left.clock, left.siblings), Record(right.clock, right.siblings))
+    siblings = with_latest_expiries(merged.siblings, left, right) if _any_origin(merged.siblings) else merged.siblings
+    for side in (left, right):
+        if elements == side.elements and siblings == side.siblings and merged.clock == side.clock:
+            return side
+    return Record(merged.clock, siblings, elements)
+
+
+def _any_origin(siblings: list[Sibling]) -> bool:
+    for sibling in siblings:  # noqa: SIM110 - as in `version_vectors`
+        if sibling.deleted and sibling.kind != TOMBSTONE:
+            return True
+    return False
+
+
+def _one_of(sibling: Sibling, twin: Sibling) -> Sibling:
+    """Choose between two copies of one write. The copy with the later TTL change wins, then the one that expires later.
+
+    If either copy is flagged as having lost under last-write-wins (`losers`), so is the result. The other fields only
+    break ties, so that all replicas agree.
+    """
+    if is_loser(sibling) != is_loser(twin):
+        return _one_of(as_loser(sibling), as_loser(twin))
+    return max(sibling, twin, key=_content)
+
+
+def _content(sibling: Sibling) -> tuple[int, bytes, str, tuple[int, bool, int], int, tuple[int, ...], tuple[int, ...]]:
+    return (
+        sibling.time,
+        sibling.value,
+        sibling.content_type,
+        expiry_rank(sibling),
+        sibling.operation,
+        sibling.ended,
+        sibling.deleted,
+    )
+
+
+def update(
+    record: Record | None,
+    context: Context,
+    actor: Actor,
+    time: int,
+    value: bytes,
+    content_type: str,
+    kind: int,
+    expiry_ms: int,
+    operation: int,
+    repeated: bool = False,
+) -> Record:
+    """`record` (None: absent) after a put by `actor`, which replaces exactly what `context` covers.
+
+    `time` must be later than the context's. If a forged context covers a sibling with a later time, the put gets a time
+    after that sibling's. `repeated` means that an earlier attempt at `operation` may be stored somewhere, so the put
+    lists its own id as ended.
+    """
+    assert time > context.time or time == TIME_MAX, "an event is later than everything its writer has seen"
+    seen, ended = context.clock, context.ended
+    deleted: tuple[int, ...] = ()
+    if record is not None:
+        has_seen_all = seen is record.clock
+        for sibling in record.siblings:
+            if not has_seen_all and not has_seen(seen, sibling):
+                continue
+            if sibling.time >= time:
+                time = min(sibling.time + 1, TIME_MAX)
+            # Take over the ids that the replaced sibling has ended. Put them first, because a full list drops its first
+            # entries and the context's ids are newer.
+            ended = sibling.ended + ended
+            if kind == TOMBSTONE and sibling.operation:
+                deleted = (*deleted, sibling.operation)[-ENDED_MAX:]
+    if repeated and operation:
+        ended += (operation,)
+    if ended:
+        ended = latest_of(ended)
+    counter = next_counter(record, seen, actor)
+    write = Sibling(actor, counter, time, value, content_type, kind, expiry_ms, operation, ended, deleted)
+    new = plain.update(record, seen, write)
+    if record is not None and record.elements:
+        return Record(new.clock, new.siblings, unseen_elements(record.elements, seen))
+    return new
+
+
+def live_siblings(record: Record, now_ms: int) -> list[Sibling]:
+    """The values that a get returns at the Unix time `now_ms`, oldest first. GET shows the last one.
+
+    It omits tombstones, expired values and duplicate attempts. A retried write is as old as its first attempt.
+    """
+    siblings = record.siblings
+    if len(siblings) > 1:
+        chosen = representatives(siblings)
+        began: dict[int, int] = {}
+        for sibling in siblings:
+            if sibling.operation:
+                began[sibling.operation] = min(sibling.time, began.get(sibling.operation, sibling.time))
+        siblings = [
+            sibling for sibling, representative in zip(siblings, chosen, strict=True) if representative is sibling
+        ]
+        siblings.sort(key=lambda sibling: (began.get(sibling.operation, sibling.time), sibling.actor))
+        _end_together(siblings)
+        if now_ms and _any_origin(siblings):
+            siblings = _without_spared(siblings)
+    return [sibling for sibling in siblings if is_live(sibling, now_ms)]
+
+
+def _without_spared(siblings: list[Sibling]) -> list[Sibling]:
+    """`siblings`, without those that had already expired when a later edit was written. A node with a slow clock would
+    otherwise show them again."""
+    edited_ms = 0
+    left: list[Sibling] = []
+    for sibling in reversed(siblings):
+        if not 0 < sibling.expiry_ms <= edited_ms:
+            left.append(sibling)
+        if sibling.origin:
+            edited_ms = max(edited_ms, sibling.time >> LOGICAL_BITS)
+    left.reverse()
+    return left
+
+
+def _end_together(siblings: list[Sibling]) -> None:
+    """Make each *blind* write (one without a context) expire no later than the blind writes after it.
+
+    A blind write was meant to replace the older value, so that value must not reappear when the write expires. Writers
+    with a context expect siblings, so their values end only with a write that has `hides_older`. `siblings` are sorted
+    oldest first.
+    """
+    ends_blind: Sibling | None = None
+    ends_all: Sibling | None = None
+    for place in range(len(siblings) - 1, -1, -1):
+        sibling = siblings[place]
+        if sibling.kind == TOMBSTONE:
+            continue
+        is_blind = bool(sibling.kind & BLIND)
+        ender = ends_blind if is_blind else ends_all
+        if ender is not None and not 0 < sibling.expiry_ms <= ender.expiry_ms:
+            siblings[place] = sibling = replace(sibling, kind=ender.kind, expiry_ms=ender.expiry_ms)
+        if is_blind and sibling.expiry_ms:
+            ends_blind = sibling
+            ends_all = sibling if sibling.hides_older else ends_all
+
+
+def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Record:
+    """`record` with only its latest sibling, or the same object if nothing changes.
+
+    The clock stays, so the others count as overwritten on every replica. Pass `keeps_losers` if the result is stored or
+    sent: siblings whose operation ids are still needed then stay, flagged as `losers`.
+    """
+    siblings = record.siblings
+    # Only losers remain, because a write to the collection has removed the winning sibling. Drop them too.
+    if record.elements and siblings and all(map(is_loser, siblings)):
+        return Record(record.clock, [], record.elements)
+    if len(siblings) < 2:
+        return record
+    rivals = [without_loser_flag(one) for one in siblings]
+    kept = _winners(rivals)
+    if keeps_losers or has_loser(siblings):
+        kept += _needed_losers(rivals, kept, keeps_losers)
+    kept.sort(key=by_dot)
+    return record if kept == siblings else Record(record.clock, kept, record.elements)
+
+
+def _winners(siblings: list[Sibling]) -> list[Sibling]:
+    """The siblings that win under last-write-wins: normally only the latest.
+
+    If the latest is a late retry of a write that another sibling has replaced, both stay, and readers see that other
+    sibling. Dropping the retry could let three writes remove each other in a cycle.
+    """
+    latest = winner(siblings)
+    shown = representatives(siblings)[siblings.index(latest)] if latest.operation else latest
+    if shown.operation != latest.operation:
+        # If the write that ended the retry has several attempts itself, keep the latest, so that all replicas agree.
+        attempts = [one for one in siblings if one is shown or 0 < one.operation == shown.operation]
+        if ender := [one for one in attempts if latest.operation in ends_among(one, [latest])]:
+            return [latest, winner(ender)]
+    return [latest]
+
+
+def _needed_losers(siblings: list[Sibling], winners: list[Sibling], with_names: bool) -> list[Sibling]:
+    """The siblings that lost under last-write-wins but must stay, flagged as `losers`, because they hold operation ids
+    that are needed to recognise late retries.
+
+    A loser's own id is needed only if its time is within the clock skew of the winner's. With `with_names`, a loser may
+    also stay for hashed ids, or for a full `ended` list, which may have dropped the winner's id.
+    """
+    is_in_doubt = with_names and is_later_attempt(winners[-1])
+    listed = {entry for one in winners for entry in one.ended}
+    operations = {0, *[one.operation for one in winners]}
+    skewed_from = winners[0].time - (CLOCK_SKEW_MAX_MS << LOGICAL_BITS)
+    needed = []
+    for one in sorted(siblings, key=by_time, reverse=True):
+        if one in winners:
+            continue
+        unknown = [entry for entry in one.ended if entry not in listed]
+        if one.time >= skewed_from and one.operation not in operations and one.operation not in listed:
+            unknown.append(one.operation)
+        may_win = is_in_doubt and may_have_dropped(one.ended) and one.operation != winners[-1].operation
+        may_end_a_retry = with_names and any(map(names_operation, unknown))
+        if may_win or may_end_a_retry or not all(map(is_derived, unknown)):
+            needed.append(as_loser(one))
+            listed.update(one.ended)
+            operations.add(one.operation)
+    return needed

@@ -1,0 +1,136 @@
+"""Context tokens: the opaque form in which clients receive a `Context`, and pass it back with a put.
+
+A token is base64url, without padding, of: version (1 byte) ‖ msgpack of the context ‖ xxh32 of both. The checksum
+detects truncated tokens, and is not a signature. The empty context is the empty token. A get of an absent key returns a
+token that is not empty, because some HTTP clients drop empty headers, and a put without a context replaces everything.
+
+Invariants:
+- Every token that is encoded can be decoded, and its length is checked before decoding.
+- A context that is too large loses its oldest actors and operation ids. A put with it may leave a sibling, but cannot
+  lose a write.
+
+Rejected: keeping contexts on the node, because every node must accept every context, even after a restart.
+"""
+
+from __future__ import annotations
+
+from binascii import a2b_base64, b2a_base64
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+from xxhash import xxh32_digest
+
+from quorate.base.errors import CallerError
+from quorate.base.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX, ENDED_MAX
+from quorate.compat.format_1.events import is_format_1, renumbered_context
+from quorate.dynamo.versions.actor import epoch_of
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, in_order
+from quorate.storage.element_types import PARTIAL, ObservedReset
+from quorate.values.versions.contexts import without_unread_strings
+from quorate.values.versions.retention import SHORT_LIST_MAX
+
+_VERSION: Final = b"\x01"
+_CHECK_BYTES: Final = 4
+_ROOMY_ENTRIES_MAX: Final = 300
+"""With more clock entries than this, a token may have no room for `Context.operations`."""
+_TO_URL: Final = bytes.maketrans(b"+/", b"-_")
+_FROM_URL: Final = bytes.maketrans(b"-_+/=", b"+/!!!")
+
+_base64: Final = b2a_base64
+_checksum: Final = xxh32_digest
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(Context).decode
+
+_ADVICE: Final = "hand back, unchanged, the context of a get or put of this key, or leave it out"
+
+
+def encode_context(context: Context) -> str:
+    return context_token(context).decode("ascii")
+
+
+def context_token(context: Context) -> bytes:
+    """Encode `context` in at most `CONTEXT_TOKEN_BYTES_MAX` bytes. Equal contexts have equal tokens."""
+    clock = context.clock
+    if not clock and not context.key_hash:
+        return b""
+    if len(clock) > _ROOMY_ENTRIES_MAX or not in_order(clock) or context.unread:
+        context = _canonical(context)
+        clock = context.clock
+    if len(context.ended) > SHORT_LIST_MAX:
+        context = replace(context, ended=context.ended[-SHORT_LIST_MAX:])
+    shown = context.shown
+    if shown is not None and len(clock) + len(shown) > CONTEXT_ENTRIES_MAX:
+        context = replace(context, shown=shown[: CONTEXT_ENTRIES_MAX - len(clock)])
+    payload = _VERSION + (_with_resets(context) if context.marks else _encoded(context, ()))
+    packed: bytes = payload + _checksum(payload)
+    return _base64(packed)[: (4 * len(packed) + 2) // 3].translate(_TO_URL)  # The slice drops the padding.
+
+
+def decode_context(token: str | bytes) -> Context:
+    """Decode `token`. Raises `CallerError` if it is malformed."""
+    if not token:
+        return EMPTY_CONTEXT
+    if len(token) > CONTEXT_TOKEN_BYTES_MAX:
+        raise CallerError(
+            f"malformed context: {len(token)} bytes, and none is longer than {CONTEXT_TOKEN_BYTES_MAX}; {_ADVICE}"
+        )
+    try:
+        text = token.encode("ascii") if isinstance(token, str) else token
+        packed = a2b_base64(text.translate(_FROM_URL) + b"=" * (-len(text) % 4), strict_mode=True)
+    except ValueError:
+        raise CallerError(f"malformed context: not base64url without padding; {_ADVICE}") from None
+    payload = packed[:-_CHECK_BYTES]
+    if _checksum(payload) != packed[-_CHECK_BYTES:]:
+        raise CallerError(f"malformed context: it was cut short or changed; {_ADVICE}")
+    if payload[:1] != _VERSION:
+        raise CallerError(f"malformed context: not of a version that this node knows; {_ADVICE}")
+    try:
+        context = _decode(payload[1:])
+    except (ValueError, RecursionError):  # Invalid UTF-8 raises `ValueError`, and too much nesting `RecursionError`.
+        raise CallerError(f"malformed context: it does not hold a clock and a time; {_ADVICE}") from None
+    _check(context)
+    return renumbered_context(context) if is_format_1(payload[1:]) else context
+
+
+def _encoded(context: Any, resets: Sequence[ObservedReset]) -> bytes:
+    """The msgpack of the `Context` with `resets`. Trailing default fields are omitted, to keep usual tokens short."""
+    fields = [context.clock, context.time, context.key_hash, context.ended, resets, context.shown, context.operations]
+    if context.since or context.unread:
+        return _encode([*fields, context.since, context.unread])
+    return _encode(fields if context.operations else fields[: 6 if context.shown is not None else 5 if resets else 4])
+
+
+def _with_resets(context: Context) -> bytes:
+    """Encode `context` with as many of its latest counter totals (`marks`) as fit into a token. If some are omitted,
+    the entry `PARTIAL` is added."""
+    resets = sorted(context.marks, key=lambda mark: (-mark.time, mark.actor, mark.run))
+    while True:
+        encoded = _encoded(context, resets)
+        if 4 * (len(_VERSION) + len(encoded) + _CHECK_BYTES + 2) <= 3 * CONTEXT_TOKEN_BYTES_MAX:
+            return encoded
+        if resets == [PARTIAL]:
+            return _encoded(context, ())
+        resets = [*resets[: (len(resets) - 1) * 3 // 4], PARTIAL]
+
+
+def _check(context: Context) -> None:
+    if len(context.ended) > SHORT_LIST_MAX:
+        raise CallerError(f"malformed context: it lists too many operations; {_ADVICE}")
+    if not (context.clock or context.key_hash) or len(context.clock) > CONTEXT_ENTRIES_MAX:
+        raise CallerError(
+            f"malformed context: {len(context.clock)} actors, and there are 1 to {CONTEXT_ENTRIES_MAX}; {_ADVICE}"
+        )
+
+
+def _canonical(context: Context) -> Context:
+    if len(context.clock) + len(context.unread) > _ROOMY_ENTRIES_MAX // 2:
+        context = without_unread_strings(context)
+    actors = sorted(context.clock)
+    if len(actors) > CONTEXT_ENTRIES_MAX:
+        actors = sorted(sorted(actors, key=epoch_of)[-CONTEXT_ENTRIES_MAX:])
+    clock = {actor: context.clock[actor] for actor in actors}
+    if len(clock) > _ROOMY_ENTRIES_MAX:
+        return replace(context, clock=clock, ended=context.ended[-ENDED_MAX:], operations=())
+    return replace(context, clock=clock)

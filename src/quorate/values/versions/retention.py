@@ -1,0 +1,80 @@
+"""Decides how long a key remembers the ids of overwritten retried writes (the list `Sibling.ended`).
+
+A node may store the first attempt at a write and then fail. That attempt reaches the other replicas when the node
+returns, and only its id in the list keeps it from reviving a replaced value. On a busy key, one failure causes hundreds
+of retries, more than the list normally holds.
+
+So a retry also adds a timestamp to the list. Such a list is *long*: it keeps the ids of all retries, until a write
+finds that no node can still deliver an old attempt. If even that list is full, the key refuses further retries.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.base.limits import ENDED_MAX, READ_OPERATIONS_MIN, RETRIES_IN_CONTACT_MAX, RETRIES_MAX
+from quorate.dynamo.versions.record import Record
+from quorate.values.versions.write_rules import Rules
+
+SHORT_LIST_MAX: Final = ENDED_MAX + READ_OPERATIONS_MIN
+"""The most entries of an `ended` list that is in a context token, or that has no timestamp."""
+KEY_IS_FULL: Final = (
+    f"an earlier attempt may have been done. This one was not: the key already remembers {RETRIES_MAX:,} retries for a "
+    "node that is or was out of contact. Read the key, and write it again without a retry"
+)
+_MINUTE_BITS: Final = 26
+_TIME_PREFIX: Final = 0x1E_847B_D5A7
+"""The prefix of a list entry that holds a time in Unix minutes. It is too long to match an id by chance."""
+_NOTICED_WITHIN_MINUTES: Final = 2
+"""A node that cannot deliver a write is detected as unreachable within this time, allowing for clock skew."""
+
+
+def time_of_retry(now_ms: int) -> int:
+    """The list entry that records the time of a retry."""
+    return _TIME_PREFIX << _MINUTE_BITS | now_ms // 60_000
+
+
+def is_time(entry: int) -> bool:
+    return entry >> _MINUTE_BITS == _TIME_PREFIX
+
+
+def is_long(ended: tuple[int, ...]) -> bool:
+    """True if the list has the time of a retry, and is so long that a context token may not hold all its ids."""
+    return len(ended) >= SHORT_LIST_MAX and is_time(ended[-1])
+
+
+def may_have_dropped(ended: tuple[int, ...]) -> bool:
+    """True if the list is full, so that it may have dropped older entries."""
+    return len(ended) >= ENDED_MAX
+
+
+def has_long_list(record: Record | None) -> bool:
+    if record is not None:
+        for sibling in record.siblings:
+            if sibling.ended and is_long(sibling.ended):
+                return True
+    return False
+
+
+def is_full(record: Record | None, rules: Rules) -> bool:
+    """True if `record` has no room for the id of another retry."""
+    if record is None or not _may_be_held_back(rules):
+        return False
+    return len({entry for sibling in record.siblings for entry in sibling.ended}) >= RETRIES_MAX
+
+
+def still_needed(ended: tuple[int, ...], now_ms: int, rules: Rules) -> tuple[int, ...]:
+    """The entries of the long list `ended` that a new write keeps. The time is dropped once no old attempt can arrive,
+    which lets `attempts.latest_of` shorten the list."""
+    if _may_be_held_back(rules):
+        return ended
+    times = [entry for entry in ended if is_time(entry)]
+    others = [entry for entry in ended if not is_time(entry)]
+    if rules.linear or not times or max(times) + _NOTICED_WITHIN_MINUTES < time_of_retry(now_ms):
+        return tuple(others)
+    return (*others[-RETRIES_IN_CONTACT_MAX:], max(times))
+
+
+def _may_be_held_back(rules: Rules) -> bool:
+    """True if any member is unreachable. Even one that is not a replica may hold an attempt as a hint."""
+    return rules.apart_since_ms > 0 or rules.misses_member

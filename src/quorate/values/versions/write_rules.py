@@ -1,0 +1,61 @@
+"""What a write must know about its bucket, and about which replicas its coordinator can reach.
+
+Writes use this to decide how long expired values and ids of retries must stay in a record.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.values.versions.lost_contacts import Loss
+
+EXPIRED_KEPT_MS: Final = 600_000
+"""How long a collection's expired contents stay beside newer ones if all replicas are reachable, in case another node
+has extended their TTL (`values.expiry.key_epochs`)."""
+SUPERSEDED_KEPT_MS: Final = 10_000
+"""How long a collection keeps expired elements if those written after their expiry have expired too. It equals the
+timeout of a write to another region."""
+NOTICED_WITHIN_MS: Final = 3_000
+"""The time within which a node notices that a replica in its region is unreachable."""
+
+
+class Rules:
+    def __init__(self, ttl_ms: int = 0, linear: bool = False, apart_since_ms: int = 0) -> None:
+        self.ttl_ms = ttl_ms
+        self.linear = linear
+        """True in a `conflicts=none` bucket, where no writes are concurrent."""
+        self.last_write_wins = False
+        self.apart_since_ms = apart_since_ms
+        """The Unix time at which a replica of the key became unreachable, or 0 if none is or recently was. That replica
+        may hold changes, such as a longer TTL, that have not arrived here."""
+        self.misses_member = False
+        """True if any member is unreachable, even one that is not a replica of the key."""
+        self.has_other_regions = False
+        """True if the key has replicas in other regions, whose acknowledged TTL changes may still be in flight."""
+        self.contact_changed_ms = 0
+        """The Unix time at which the coordinator last gained or lost contact with a member."""
+        self.lost_contact_ms = 0
+        """The Unix time at which the coordinator last lost contact with a member."""
+        self.losses: Callable[[], list[Loss]] = list
+        """Returns the recent losses of contact with the key's replicas. It is lazy because few writes need them."""
+
+    @property
+    def under_way_ms(self) -> int:
+        """How long another node's write can be in flight. After that time, this node has either received it or noticed
+        that a replica is unreachable."""
+        return SUPERSEDED_KEPT_MS if self.has_other_regions else NOTICED_WITHIN_MS
+
+    @property
+    def known_until_ms(self) -> int:
+        """The Unix time at which contact with a replica was last lost, or 0 if all are reachable. That replica may hold
+        any write from before then."""
+        return max(self.apart_since_ms, self.lost_contact_ms) if self.apart_since_ms else 0
+
+    def in_touch_ms(self, now_ms: int) -> int | None:
+        """How long all replicas have been reachable, or None if one may be unreachable."""
+        return None if self.apart_since_ms else now_ms - self.contact_changed_ms
+
+
+HEALTHY: Final = Rules()
+"""The rules for a single region whose replicas are all reachable. Do not modify this object."""

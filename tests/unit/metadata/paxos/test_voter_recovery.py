@@ -1,0 +1,326 @@
+"""Voters that have lost their disks, one rule at a time: which must abstain, and how a new cluster starts to vote."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.metadata.paxos import protocol as rc
+from quorate.metadata.paxos.chain import RingChain
+from quorate.metadata.paxos.ledger import Memory
+from quorate.metadata.paxos.proposer import End, Proposer
+from quorate.metadata.paxos.protocol import Ballot, Reason, RingValue
+from quorate.metadata.paxos.recovery import RecoveryRound
+from quorate.metadata.placement.stages import FORCED_VERSIONS
+from tests.unit.metadata.paxos.votes import chain, decide, refusal, ring, save, vote
+
+
+def recover_voter(wiped: RingChain, others: list[RingChain], nonce: int = 1) -> RecoveryRound:
+    recovery = RecoveryRound(wiped.number, wiped.ring, nonce)
+    for to, question in recovery.questions():
+        for other in others:
+            if other.number == to:
+                recovery.on_answer(to, other.on_recovery_question(question))
+    return recovery
+
+
+def test_a_wiped_voter_abstains_on_the_ring_it_knows_and_votes_on_the_next() -> None:
+    one, two = ring(1), ring(2)
+    wiped = chain(1, one, Memory.LOST)
+    refusal(wiped.on_prepare(2, rc.Prepare(one.id, Ballot(1, 2))), Reason.ABSTAINS)
+    busy = chain(3, one)
+    save(busy.begin(two)).start()
+    counting = chain(2, one)
+    proposer: Proposer = save(counting.begin(two))
+    proposer.on_reply(3, save(busy.on_prepare(2, rc.Prepare(one.id, proposer.ballot))))
+    proposer.on_reply(3, rc.Promise(one.id, proposer.ballot, None))
+    assert proposer.counting
+    recovery = recover_voter(wiped, [counting, busy])
+    save(wiped.recover(recovery))
+    assert wiped.memory is Memory.ABSTAINING
+    refusal(wiped.on_prepare(2, rc.Prepare(one.id, Ballot(1, 2))), Reason.ABSTAINS)
+    save(wiped.learn(two))
+    assert isinstance(save(wiped.on_prepare(2, rc.Prepare(two.id, Ballot(1, 2)))), rc.Promise)
+
+
+def test_without_recollection_no_number_of_rings_brings_the_vote_back() -> None:
+    wiped = chain(1, ring(1), Memory.LOST)
+    save(wiped.learn(ring(2)))
+    save(wiped.learn(ring(3)))
+    refusal(wiped.on_prepare(2, rc.Prepare(ring(3).id, Ballot(1, 2))), Reason.ABSTAINS)
+
+
+def test_a_wiped_voter_does_not_believe_a_peer_that_lags() -> None:
+    """The voter voted on top of ring 2, lost its disk, and first hears of ring 1. Abstaining only there would be
+    unsafe."""
+    one, two = ring(1), ring(2)
+    chains = {number: chain(number, one) for number in (1, 2, 3)}
+    assert decide(chains, 1, two) == two
+    save(chains[1].learn(two))
+    vote(chains[1], two, Ballot(1, 1), ring(3, body=b"forgotten"))
+    wiped = chain(1, one, Memory.LOST)
+    lagging = recover_voter(wiped, [chains[2], chains[3]])
+    assert not lagging.done, "somebody voted upon ring 1: ring 2 may be decided"
+    save(chains[2].learn(two))
+    ahead = recover_voter(wiped, [chains[2], chains[3]])
+    assert not ahead.done
+    assert ahead.newer == two
+    save(wiped.learn(two))
+    save(chains[3].learn(two))
+    assert recover_voter(wiped, [chains[2], chains[3]]).done
+    assert wiped.memory is Memory.LOST
+
+
+@pytest.mark.parametrize(("voters", "needed"), [(2, 1), (3, 2), (4, 2), (5, 3)])
+def test_as_many_must_remember_as_meet_every_majority(voters: int, needed: int) -> None:
+    one = ring(1, tuple(range(1, voters + 1)))
+    wiped = chain(1, one, Memory.LOST)
+    for count in range(1, voters):
+        done = recover_voter(wiped, [chain(number, one) for number in range(2, 2 + count)]).done
+        assert done == (count >= needed)
+
+
+def founded(voters: tuple[int, ...] = (1, 2, 3)) -> dict[int, RingChain]:
+    """Return the voters of a new cluster, each of which has found out that no other voter remembers anything."""
+    one = ring(1, voters)
+    chains = {number: chain(number, one, Memory.LOST) for number in voters}
+    for number in voters:
+        recovery = recover_voter(chains[number], list(chains.values()))
+        assert recovery.memory is Memory.FOUNDING
+        save(chains[number].recover(recovery))
+        assert chains[number].memory is Memory.FOUNDING
+    return chains
+
+
+@pytest.mark.parametrize("voters", [(1,), (1, 2), (1, 2, 3), (1, 2, 3, 4, 5)])
+def test_a_new_cluster_in_which_nobody_remembers_anything_comes_to_vote(voters: tuple[int, ...]) -> None:
+    chains = founded(voters)
+    two, three = ring(2, voters), ring(3, voters)
+    assert decide(chains, 1, two) == two
+    for node in chains.values():
+        save(node.learn(two))
+        assert node.memory is Memory.RECOVERED
+    assert decide(chains, voters[-1], three) == three
+
+
+def test_a_cluster_is_not_taken_for_new_before_all_others_have_said_that_they_remember_nothing() -> None:
+    one = ring(1)
+    wiped = chain(1, one, Memory.LOST)
+    lost = chain(2, one, Memory.LOST)
+    assert recover_voter(wiped, [lost]).memory is None
+    for other in (chain(3, one), chain(3, one, Memory.ABSTAINING), chain(3, one, Memory.RECOVERED), chain(3, ring(2))):
+        assert recover_voter(wiped, [lost, other]).memory is None, "two of three were wiped: a lost majority"
+    found = recover_voter(wiped, [lost, chain(3, one, Memory.FOUNDING)])
+    assert (found.memory, found.heard) == (Memory.FOUNDING, 2)
+
+
+def test_a_wiped_voter_votes_at_once_when_all_others_remember_and_nothing_is_under_way() -> None:
+    """Otherwise it would have no vote until the next ring, and one more lost disk would cost the majority."""
+    one, two = ring(1), ring(2)
+    chains = {number: chain(number, one) for number in (2, 3)}
+    save(chains[3].on_prepare(2, rc.Prepare(one.id, Ballot(4, 2))))
+    wiped = chain(1, one, Memory.LOST)
+    assert recover_voter(wiped, [chains[2]]).memory is None
+    recovery = recover_voter(wiped, list(chains.values()))
+    assert (recovery.memory, recovery.promised) == (Memory.RECOVERED, Ballot(4, 2))
+    save(wiped.recover(recovery))
+    refusal(wiped.on_prepare(3, rc.Prepare(one.id, Ballot(3, 3))), Reason.OUTBID)
+    assert decide({1: wiped, 2: chains[2], 3: chain(3, one, Memory.LOST)}, 1, two) == two
+
+
+def test_a_voter_that_abstains_is_asked_and_asks_until_all_are_quiet() -> None:
+    one = ring(1, (1, 2, 3, 4, 5))
+    wiped = chain(1, one, Memory.LOST)
+    others = [chain(number, one) for number in (2, 3, 4, 5)]
+    for count, memory in ((2, None), (3, Memory.ABSTAINING), (4, Memory.RECOVERED)):
+        assert wiped.is_recovering
+        recovery = recover_voter(wiped, others[:count])
+        assert recovery.memory is memory
+        if memory is not None:
+            save(wiped.recover(recovery))
+            assert wiped.memory is memory
+    assert not wiped.is_recovering
+    forgetful = [chain(2, one, Memory.ABSTAINING), *others[1:]]
+    assert recover_voter(chain(1, one, Memory.LOST), forgetful).memory is Memory.RECOVERED
+
+
+def test_a_member_without_a_vote_recollects_as_well() -> None:
+    """A joining node that lost its disk during its plan is no voter, but still asks all voters."""
+    one = ring(1)
+    wiped = chain(9, one, Memory.LOST)
+    chains = [chain(number, one) for number in (1, 2, 3)]
+    assert recover_voter(wiped, chains[:2]).memory is Memory.ABSTAINING
+    assert recover_voter(wiped, chains).memory is Memory.RECOVERED
+
+
+def test_members_that_were_all_set_back_to_the_midst_of_a_vote_come_to_vote() -> None:
+    """They must behave like a new cluster, or each would wait forever for the old votes to be settled."""
+    one = ring(1)
+    chains = {number: chain(number, one) for number in (1, 2, 3)}
+    for number in (1, 2):
+        vote(chains[number], one, Ballot(1, 1), ring(2, body=b"forgotten"))
+    for each in chains.values():
+        save(each.forget())
+    for number in (2, 3, 1):
+        save(chains[number].recover(recover_voter(chains[number], list(chains.values()))))
+    assert decide(chains, 3, ring(2)) == ring(2)
+
+
+def test_who_votes_in_a_new_cluster_remembers_what_it_accepted() -> None:
+    chains = founded()
+    vote(chains[2], ring(1), Ballot(1, 2), ring(2, body=b"accepted"))
+    wiped = chain(1, ring(1), Memory.LOST)
+    recovery = recover_voter(wiped, [chains[2], chains[3]])
+    assert recovery.memory is None
+
+
+def test_a_vote_that_was_lost_cannot_count_beside_a_second_one() -> None:
+    """1 votes for 2's ring, loses its disk while the answer is on its way, and would vote for 3's ring, too."""
+    chains = founded()
+    one, ours, theirs = ring(1), ring(2, body=b"ours"), ring(2, body=b"theirs")
+    proposer: Proposer = save(chains[2].begin(ours))
+    prepare = dict(proposer.start())[1]
+    assert isinstance(prepare, rc.Prepare)
+    accepts = dict(proposer.on_reply(1, save(chains[1].on_prepare(2, prepare))))
+    assert isinstance(accepts[1], rc.Accept)
+    late = save(chains[1].on_accept(2, accepts[1]))
+    wiped = chain(1, one, Memory.LOST)
+    assert recover_voter(wiped, [chains[2], chains[3]]).memory is None, "2 counts votes"
+    proposer.on_timeout()
+    recovery = recover_voter(wiped, [chains[2], chains[3]])
+    assert recovery.memory is Memory.FOUNDING
+    save(wiped.recover(recovery))
+    assert decide({1: wiped, 3: chains[3]} | {2: chain(2, one, Memory.LOST)}, 3, theirs) == theirs
+    assert proposer.on_reply(1, late) == []
+    assert proposer.outcome is not None and proposer.outcome.end is End.LATE
+
+
+def test_a_second_attempt_ends_the_first() -> None:
+    node = chain(1, ring(1))
+    first: Proposer = save(node.begin(ring(2)))
+    second: Proposer = save(node.begin(ring(2)))
+    assert first.outcome is not None and first.outcome.end is End.LATE
+    assert second.outcome is None and second.ballot > first.ballot
+
+
+def test_a_ballot_of_an_earlier_incarnation_is_not_used_again() -> None:
+    """Messages under that ballot may still be in flight."""
+    chains = founded()
+    save(chains[3].on_prepare(1, rc.Prepare(ring(1).id, Ballot(7, 1))))
+    wiped = chain(1, ring(1), Memory.LOST)
+    recovery = recover_voter(wiped, [chains[2], chains[3]])
+    impossible = rc.RecoveryAnswer(ring(1).id, 1, True, None, True, True, Ballot(rc.ROUND_MAX, 2))
+    recovery.on_answer(2, impossible)
+    save(wiped.recover(recovery))
+    assert wiped.memory is Memory.FOUNDING
+    proposer: Proposer = save(wiped.begin(ring(2)))
+    assert proposer.ballot == Ballot(8, 1)
+
+
+def test_a_lone_voter_votes_at_once_unless_it_turns_out_that_it_was_one_of_many() -> None:
+    alone = ring(1, (1,))
+    for version, memory in ((2, Memory.RECOVERED), (3, Memory.LOST), (40, Memory.LOST)):
+        node = founded((1,))[1]
+        save(node.learn(ring(version, (1, 2, 3))))
+        assert node.memory is memory, "it may have voted on ring 3, or 40"
+    forced = chain(1, alone, Memory.FOUNDING)
+    save(forced.learn(ring(2, (1,), forced=1)))
+    assert forced.memory is Memory.LOST
+    wiped = chain(1, alone, Memory.LOST)
+    save(wiped.force(ring(2, (1,), forced=1)))
+    assert decide({1: wiped}, 1, ring(3, (1,), forced=1)).version == 3
+
+
+def test_answers_of_the_forgetful_of_strangers_and_to_earlier_questions_do_not_count() -> None:
+    one = ring(1, (1, 2, 3))
+    wiped = chain(1, one, Memory.LOST)
+    forgetful = [chain(2, one, Memory.LOST), chain(3, one, Memory.ABSTAINING)]
+    assert not recover_voter(wiped, forgetful).done
+    recovery = RecoveryRound(1, one, nonce=2)
+    for sender, nonce in ((2, 1), (3, 1), (1, 2), (4, 2), (2, 2), (2, 2)):
+        recovery.on_answer(sender, rc.RecoveryAnswer(one.id, nonce, True))
+    assert not recovery.done
+    recovery.on_answer(3, rc.RecoveryAnswer(one.id, 2, True))
+    assert recovery.done
+
+
+def test_a_recollection_upon_a_ring_that_was_left_changes_nothing() -> None:
+    one = ring(1)
+    wiped = chain(1, one, Memory.LOST)
+    recovery = recover_voter(wiped, [chain(2, one), chain(3, one)])
+    save(wiped.learn(ring(2)))
+    save(wiped.recover(recovery))
+    assert wiped.memory is Memory.LOST
+
+
+def test_a_forced_ring_is_recalled_anew() -> None:
+    """A forced ring may predate the loss of the disk, so the voter may have voted on top of it."""
+    wiped = chain(1, ring(1), Memory.RECOVERED)
+    memories = []
+    for following in (ring(2), ring(3, forced=1)):
+        save(wiped.learn(following))
+        memories.append(wiped.memory)
+    assert memories == [Memory.RECOVERED, Memory.LOST]
+
+
+def forced_upon(base: RingValue, voters: tuple[int, ...], forces: int = 1) -> RingValue:
+    return ring(base.version + forces * FORCED_VERSIONS, voters, forced=base.forced + forces)
+
+
+def test_a_forced_ring_may_be_forgotten_where_not_all_have_answered() -> None:
+    """Member 1 forces out member 6. Member 2 votes on top of that ring, is wiped, and meets three that never saw it."""
+    one = ring(1, (1, 2, 3, 4, 5, 6))
+    forced = forced_upon(one, (1, 2, 3, 4, 5))
+    wiped = chain(2, one, Memory.LOST)
+    recovery = recover_voter(wiped, [chain(number, one) for number in (3, 4, 5)])
+    assert recovery.memory is Memory.ABSTAINING
+    save(wiped.recover(recovery))
+    save(wiped.learn(forced))
+    assert wiped.memory is Memory.LOST
+
+
+@pytest.mark.parametrize(("answering", "memory"), [((3, 4, 5), Memory.LOST), ((1, 3, 4, 5, 6), Memory.RECOVERED)])
+def test_what_all_have_answered_is_kept_through_the_rings_that_follow(
+    answering: tuple[int, ...], memory: Memory
+) -> None:
+    """A forced ring that leaves out what was decided after the loss may be as old as the ring before that."""
+    one, two = (ring(version, (1, 2, 3, 4, 5, 6)) for version in (1, 2))
+    left = (1, 2, 3, 4, 5)
+    for base, expected in ((one, memory), (two, Memory.RECOVERED)):
+        wiped = chain(2, one, Memory.LOST)
+        save(wiped.recover(recover_voter(wiped, [chain(number, one) for number in answering])))
+        save(wiped.learn(two))
+        save(wiped.learn(forced_upon(base, left)))
+        assert wiped.memory is expected
+        save(wiped.learn(forced_upon(wiped.ring, left, 2)))
+        assert wiped.memory is expected, "whatever is forced upon a forced ring is worth no less"
+
+
+def test_a_forced_ring_of_a_base_before_the_one_that_was_recollected_is_recalled_anew() -> None:
+    three = ring(3)
+    for base, memory in ((ring(2), Memory.LOST), (three, Memory.RECOVERED), (ring(9), Memory.RECOVERED)):
+        wiped = chain(1, three, Memory.LOST)
+        save(wiped.recover(recover_voter(wiped, [chain(2, three), chain(3, three)])))
+        save(wiped.learn(forced_upon(base, (1, 2))))
+        assert wiped.memory is memory
+
+
+def test_who_founded_a_cluster_knows_a_ring_forced_upon_it_or_upon_the_next_one() -> None:
+    for version, memory in ((1, Memory.RECOVERED), (2, Memory.RECOVERED), (3, Memory.LOST)):
+        node = founded()[2]
+        save(node.learn(forced_upon(ring(version), (1, 2))))
+        assert node.memory is memory, "somebody remembers more"
+
+
+def test_who_is_lost_and_has_heard_of_all_is_so_no_more_with_the_next_force() -> None:
+    one, left = ring(1, (1, 2, 3, 4, 5)), (1, 2, 3)
+    stuck = forced_upon(one, left)
+    nodes = {1: chain(1, stuck), 2: chain(2, stuck, Memory.LOST), 3: chain(3, stuck, Memory.LOST)}
+    again = forced_upon(stuck, left)
+    recovery = recover_voter(nodes[2], [nodes[1], nodes[3]])
+    assert recovery.memory is None and recovery.brings_something
+    save(nodes[2].recover(recovery))
+    assert nodes[2].memory is Memory.LOST
+    assert not recover_voter(nodes[3], [nodes[1]]).brings_something
+    for node in (nodes[2], nodes[3]):
+        save(node.learn(again))
+    assert (nodes[2].memory, nodes[3].memory) == (Memory.RECOVERED, Memory.LOST)

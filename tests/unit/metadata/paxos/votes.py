@@ -1,0 +1,55 @@
+"""Voters and votes for the tests of consensus on the ring."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from quorate.metadata.paxos import protocol as rc
+from quorate.metadata.paxos.chain import RingChain
+from quorate.metadata.paxos.ledger import Held, LedgerState, Memory
+from quorate.metadata.paxos.proposer import End, Proposer
+from quorate.metadata.paxos.protocol import Ballot, Reason, RingValue
+
+CLUSTER = "c" * 32
+
+
+def ring(version: int, voters: tuple[int, ...] = (1, 2, 3), body: bytes = b"", forced: int = 0) -> RingValue:
+    return RingValue(CLUSTER, forced, version, voters, body)
+
+
+def chain(number: int, at: RingValue, memory: Memory = Memory.WHOLE) -> RingChain:
+    return RingChain(number, LedgerState(at, memory))
+
+
+def save(held: Held[Any]) -> Any:
+    held.take()
+    return held.saved()
+
+
+def refusal(held: Held[Any], reason: Reason) -> rc.Refusal:
+    reply = save(held)
+    assert isinstance(reply, rc.Refusal)
+    assert reply.reason == reason
+    return reply
+
+
+def vote(voter: RingChain, base: RingValue, ballot: Ballot, value: RingValue) -> None:
+    assert isinstance(save(voter.on_accept(ballot.member, rc.Accept(base.id, ballot, value))), rc.Assent)
+
+
+def decide(chains: dict[int, RingChain], number: int, value: RingValue) -> RingValue:
+    """Run one attempt over a perfect network, without announcing the result."""
+    proposer: Proposer = save(chains[number].begin(value))
+    questions = proposer.start()
+    while proposer.outcome is None:
+        to, question = questions.pop(0)
+        voter = chains[to]
+        held: Held[Any] = (
+            voter.on_prepare(number, question)
+            if isinstance(question, rc.Prepare)
+            else voter.on_accept(number, question)
+        )
+        questions += proposer.on_reply(to, save(held))
+    assert proposer.outcome.end is End.DECIDED
+    assert proposer.outcome.ring is not None
+    return proposer.outcome.ring

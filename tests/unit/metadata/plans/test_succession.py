@@ -1,0 +1,118 @@
+"""The next metadata: a bucket's n, r and w change only by a plan, and more hosts raise the default n."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from quorate.base.errors import CallerError
+from quorate.base.members import Member
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketSettings, BucketTable
+from quorate.dynamo.ring.transition import Stage, staged
+from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.placement.create import create_ring
+from quorate.metadata.plans.plan import plan_join, plan_leave
+from quorate.metadata.plans.succession import (
+    advanced,
+    check_succession,
+    forced,
+    hosts_of,
+    plan_with_copies,
+    started,
+    taken_back,
+    with_buckets,
+)
+from tests.property.transition_model import member
+
+ONE = BucketSettings(n=1)
+
+
+def cluster(size: int, table: BucketTable | None = None) -> ClusterMetadata:
+    ring = staged(create_ring("c" * 32, [member(number) for number in range(1, size + 1)], 16))
+    return ClusterMetadata(ring, table or BucketTable(min(3, size)))
+
+
+def joined(present: ClusterMetadata, newcomer: Member) -> ClusterMetadata:
+    """Return the metadata that begins the plan in which `newcomer` joins."""
+    return started(present, *plan_with_copies(present, lambda quorums: plan_join(present.ring, [newcomer], quorums)))
+
+
+def through(present: ClusterMetadata) -> ClusterMetadata:
+    while present.ring.transition is not None:
+        following = advanced(present)
+        check_succession(present, following)
+        present = following
+    return present
+
+
+def test_a_cluster_that_grows_from_one_node_gets_its_copies(monkeypatch: pytest.MonkeyPatch) -> None:
+    present = cluster(1, BucketTable(1, buckets={b"lasting": BucketSettings(ttl=9), b"one": ONE}))
+    seen = []
+    for number in range(2, 6):
+        following = joined(present, member(number))
+        check_succession(present, following)
+        present = through(following)
+        found = [present.buckets.properties(bucket) for bucket in (DEFAULTS, b"lasting", b"one")]
+        seen.append([(one.n, one.r, one.w) for one in found])
+    assert seen == [[(2, 2, 2)] * 2 + [(1, 1, 1)]] + [[(3, 2, 2)] * 2 + [(1, 1, 1)]] * 3
+
+
+def test_workers_of_a_machine_are_one_host() -> None:
+    workers = [msgspec.structs.replace(member(number), name=f"n1.{number}", host="h1") for number in (1, 2, 3)]
+    assert hosts_of(workers) == 1
+    assert hosts_of([*workers, member(4)]) == 2
+    nodes = [msgspec.structs.replace(member(number), host="h1") for number in (1, 2, 3)]
+    assert hosts_of(nodes) == 3, "nodes that share a machine and are started by themselves are kept apart"
+
+
+def test_copies_never_become_fewer_automatically() -> None:
+    present = cluster(4)
+    left = started(present, *plan_with_copies(present, lambda used: plan_leave(present.ring, [4], used)))
+    assert through(left).buckets == present.buckets
+    three = through(left)
+    with pytest.raises(CallerError, match="n=3 needs 3 nodes, and only 2 would remain"):
+        plan_with_copies(three, lambda used: plan_leave(three.ring, [3], used))
+    survivors, _ = forced(three, [2, 3])
+    assert through(survivors).buckets.properties(DEFAULTS).n == 3
+
+
+def test_n_r_and_w_take_a_plan_and_all_else_one_version() -> None:
+    present = cluster(3)
+    lasting = with_buckets(present, present.buckets.changed(b"a", {"ttl": "9", "conflicts": "lww"}))
+    assert lasting.ring.transition is None and lasting.ring.version == 2
+    for changes in ({"n": "1"}, {"r": "1"}, {"w": "3"}):
+        table = present.buckets.changed(b"a", changes)
+        begun = with_buckets(present, table)
+        assert begun.ring.transition is not None and begun.ring.transition.stage == Stage.READ_OLD
+        check_succession(present, begun)
+        assert through(begun).buckets == table and through(begun).former is None
+        assert taken_back(begun).buckets == present.buckets
+    named = with_buckets(present, present.buckets.changed(b"a", {"n": "3"}))
+    assert named.ring.transition is None, "it has that already"
+
+
+def test_what_is_set_while_a_plan_is_under_way_outlives_its_abort() -> None:
+    begun = with_buckets(cluster(3), BucketTable(buckets={b"a": ONE}))
+    lasting = with_buckets(begun, begun.buckets.changed(b"a", {"ttl": "9"}))
+    check_succession(begun, lasting)
+    assert lasting.buckets.buckets == {b"a": BucketSettings(n=1, ttl=9)}
+    assert taken_back(lasting).buckets.buckets == {b"a": BucketSettings(ttl=9)}
+    assert forced(lasting, [3])[0].buckets.buckets == {b"a": BucketSettings(ttl=9)}
+    assert forced(advanced(lasting), [3])[0].buckets == lasting.buckets
+    with pytest.raises(CallerError, match="cannot be changed while plan"):
+        with_buckets(lasting, lasting.buckets.changed(b"other", {"n": "2"}))
+
+
+def test_no_decision_changes_quorums_otherwise_than_by_a_plan() -> None:
+    steady, table = cluster(3), BucketTable(buckets={b"a": ONE})
+    begun = with_buckets(steady, table)
+    reading_new = advanced(begun)
+    for before, after in (
+        (steady, ClusterMetadata(steady.ring, table)),
+        (steady, msgspec.structs.replace(begun, former=table)),
+        (begun, msgspec.structs.replace(reading_new, buckets=steady.buckets)),
+        (begun, ClusterMetadata(steady.ring, table)),
+        (reading_new, ClusterMetadata(steady.ring, steady.buckets)),
+    ):
+        with pytest.raises(CallerError, match="only change by a plan"):
+            check_succession(before, after)

@@ -1,0 +1,125 @@
+"""Users: what a change makes of them, and which buckets a right covers."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.base.errors import CallerError
+from quorate.metadata.users import (
+    BUCKETS_REMEMBERED_MAX,
+    PATTERNS_MAX,
+    SALT_BYTES,
+    Account,
+    User,
+    UserChange,
+    changed_users,
+    check_password,
+    hash_random,
+    matching_random,
+    matching_slowly,
+    users_document,
+    without_passwords,
+    without_user,
+)
+from tests.unit.user_examples import PASSWORD, SHOP, hashed
+
+OLD, NEW, NEWER = hashed(), hashed("another password", 2), hashed("a third password", 3)
+
+
+@pytest.mark.parametrize(
+    ("bucket", "reads", "writes"),
+    [
+        (b"catalog", True, False),
+        (b"catalog2", False, False),
+        (b"carts", True, True),
+        (b"carts-eu", True, True),
+        (b"cart", False, False),
+        (b"payroll", False, False),
+        (b"default", False, False),
+    ],
+)
+def test_a_right_covers_a_bucket_or_a_prefix(bucket: bytes, reads: bool, writes: bool) -> None:
+    account = Account("shop", SHOP)
+    for _ in range(2):  # It remembers the first answer.
+        assert (account.reads(bucket), account.writes(bucket)) == (reads, writes)
+
+
+def test_an_admin_has_every_right() -> None:
+    account = Account("anna", User(admin=True))
+    assert account.everything and account.reads(b"payroll") and account.writes(b"payroll")
+
+
+def test_buckets_that_were_judged_take_bounded_memory() -> None:
+    account = Account("shop", SHOP)
+    for number in range(3 * BUCKETS_REMEMBERED_MAX):
+        assert not account.reads(b"b%d" % number)
+    assert not account.reads(b"x" * 1_000_000)
+    assert not account.reads(b"payroll")
+    assert len(account.readable) <= BUCKETS_REMEMBERED_MAX
+    assert max(map(len, account.readable)) < 100
+
+
+def test_a_password_changes_in_two_steps() -> None:
+    users = changed_users({}, "shop", UserChange(write=["carts*"]), OLD)
+    users = changed_users(users, "shop", UserChange(), NEW)
+    assert users["shop"].passwords == [OLD, NEW]
+    with pytest.raises(CallerError, match="--drop-old"):
+        changed_users(users, "shop", UserChange(), NEWER)
+    users = changed_users(users, "shop", UserChange(drop_old=True), None)
+    assert users["shop"].passwords == [NEW]
+    assert users["shop"].write == ["carts*"], "the rights stay"
+
+
+def test_only_what_is_named_changes() -> None:
+    users = changed_users({"shop": SHOP}, "shop", UserChange(read=[]), None)
+    assert users["shop"] == User([], SHOP.write, False, SHOP.passwords)
+    assert changed_users(users, "shop", UserChange(admin=True), None)["shop"].admin
+
+
+@pytest.mark.parametrize(
+    ("name", "change", "words"),
+    [
+        ("default", UserChange(), "always has every right"),
+        ("two words", UserChange(), "letters, digits"),
+        ("", UserChange(), "1 to 64"),
+        ("x" * 65, UserChange(), "1 to 64"),
+        ("shop", UserChange(read=["a*b"]), "only the last character"),
+        ("shop", UserChange(read=["**"]), "only the last character"),
+        ("shop", UserChange(read=["a:b"]), "colons"),
+        ("shop", UserChange(write=["x" * 65]), "1 to 64 bytes"),
+        ("shop", UserChange(write=[f"b{number}" for number in range(PATTERNS_MAX + 1)]), "use a prefix"),
+    ],
+)
+def test_what_makes_no_sense_is_refused(name: str, change: UserChange, words: str) -> None:
+    with pytest.raises(CallerError, match=words):
+        changed_users({}, name, change, OLD)
+
+
+def test_who_is_not_there_cannot_be_changed_or_deleted() -> None:
+    with pytest.raises(CallerError, match="there is no user 'shop'"):
+        changed_users({}, "shop", UserChange(), None)
+    with pytest.raises(CallerError, match="there is no user 'shop'"):
+        without_user({}, "shop")
+    assert without_user({"shop": SHOP}, "shop") == {}
+
+
+def test_passwords_are_found_by_their_hashes() -> None:
+    random = hash_random(b"random", bytes(SALT_BYTES))
+    hashes = [OLD, random, NEW]
+    assert matching_slowly(PASSWORD.encode(), hashes) == OLD
+    assert matching_slowly(b"random", hashes) is None
+    assert matching_random(b"random", hashes) == random
+    assert matching_random(PASSWORD.encode(), hashes) is None
+
+
+def test_no_document_has_a_hash() -> None:
+    assert users_document({"shop": SHOP})["shop"] == {
+        "admin": False, "read": ["catalog"], "write": ["carts*"], "passwords": 1,
+    }  # fmt: skip
+    assert without_passwords({"shop": SHOP})["shop"].passwords == []
+
+
+def test_a_person_cannot_choose_a_short_password() -> None:
+    check_password("x" * 12)
+    with pytest.raises(CallerError, match="at least 12"):
+        check_password("x" * 11)

@@ -1,0 +1,348 @@
+"""Deleting and replacing buckets on a small cluster: nothing returns, and the other features keep working."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import product
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from quorate.api.bucket_sizes import readable_sizes
+from quorate.base.failure import Failure
+from quorate.base.keyspace import ALL_BUCKETS, stored_bucket
+from quorate.dynamo.requests import GetResult, PutResult
+from quorate.interface.reports.bucket_sizes import CountRequest, SizesRequest
+from quorate.interface.store import Admin, KeysRequest, MembershipChange
+from quorate.metadata.bucket_epochs import UNUSED
+from quorate.node.admin.reports import bucket_census
+from quorate.values.elements.changes import IF_UNCHANGED
+from quorate.values.transactions.protocol import APPLY, COMMIT
+from tests.unit.bucket_commands import delete, done, sizes, step, stored, write
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.transaction_cluster import TransactionCluster
+
+KEYS = [b"k%d" % index for index in range(12)]
+
+
+def fill(cluster: MembershipCluster, bucket: bytes, value: bytes) -> None:
+    for key in KEYS:
+        assert isinstance(write(cluster, bucket, key, value), PutResult)
+
+
+def values(cluster: MembershipCluster, bucket: bytes = b"b", node: int = 1) -> list[bytes]:
+    found = [cluster.get(node, key, bucket=bucket) for key in KEYS]
+    assert all(isinstance(one, GetResult) for one in found), found
+    return [sibling.value for one in found for sibling in one.siblings]
+
+
+def load(cluster: MembershipCluster, value: bytes) -> None:
+    staged = done(step(cluster, "stage"))["staged"]
+    fill(cluster, stored_bucket(b"b", staged), value)
+    done(step(cluster, "swap", staged))
+
+
+def listed(cluster: MembershipCluster, bucket: bytes) -> list[bytes]:
+    keys, cursor = [], ""
+    while True:
+        page = cluster.call(partial(cluster.nodes[2].keys, KeysRequest(bucket, limit=5, cursor=cursor)))
+        keys, cursor = keys + page.keys, page.cursor
+        if not cursor:
+            return sorted(keys)
+
+
+def of_kind(conflicts: str, size: int = 3) -> MembershipCluster:
+    cluster = MembershipCluster(size)
+    done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts})))
+    cluster.until_steady()
+    return cluster
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
+def test_a_deleted_bucket_is_empty_takes_new_keys_and_leaves_no_records(conflicts: str) -> None:
+    cluster = of_kind(conflicts)
+    for round_ in (b"1", b"2"):
+        fill(cluster, b"b", round_)
+        assert values(cluster, node=2) == [round_] * len(KEYS)
+        assert listed(cluster, b"b") == sorted(KEYS)
+        delete(cluster, b"b")
+        assert (values(cluster, node=3), listed(cluster, b"b"), listed(cluster, ALL_BUCKETS)) == ([], [], [])
+    cluster.run_until(lambda: not stored(cluster), "the records are removed")
+    assert all(node.trees.empty() for node in cluster.nodes.values())
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_nothing_returns_from_a_node_that_was_away_or_from_hints(conflicts: str) -> None:
+    cluster = of_kind(conflicts, 4)
+    fill(cluster, b"b", b"old")
+    cluster.kill(4)
+    cluster.world.run(3_000)
+    fill(cluster, b"b", b"hinted")
+    delete(cluster, b"b")
+    cluster.come_back(4)
+    assert values(cluster, node=4) == []
+    cluster.run_until(lambda: not stored(cluster) and not cluster.hints(), "records and hints are removed", step_ms=200)
+    assert values(cluster, node=4) == []
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+@pytest.mark.parametrize("delay_ms", (0, 3, 6))
+def test_requests_during_a_swap_see_one_bucket_epoch_and_no_read_fails(conflicts: str, delay_ms: int) -> None:
+    cluster = of_kind(conflicts, 4)
+    fill(cluster, b"b", b"old")
+    staged = done(step(cluster, "stage"))["staged"]
+    fill(cluster, stored_bucket(b"b", staged), b"new")
+    replies: list[Any] = []
+    cluster.nodes[1].change_bucket_epoch(b"b", "swap", staged, replies.append)
+    cluster.world.run(delay_ms)
+    assert set(values(cluster, node=4)) <= {b"old", b"new"} and len(values(cluster, node=3)) == len(KEYS)
+    cluster.run_until(lambda: bool(replies), "the swap is decided")
+    assert values(cluster, node=2) == [b"new"] * len(KEYS)
+
+
+def test_a_load_is_invisible_until_its_swap_and_a_rollback_can_be_undone() -> None:
+    cluster = MembershipCluster()
+    fill(cluster, b"b", b"old")
+    assert step(cluster, "rollback").kind == "caller"
+    staged = done(step(cluster, "stage"))["staged"]
+    fill(cluster, stored_bucket(b"b", staged), b"new")
+    assert set(values(cluster)) == {b"old"} and len(listed(cluster, ALL_BUCKETS)) == len(KEYS)
+    for name, expected in (("swap", b"new"), ("rollback", b"old"), ("rollback", b"new"), ("prune", b"new")):
+        done(step(cluster, name, staged if name == "swap" else 0))
+        cluster.world.run(2_500)
+        assert values(cluster) == [expected] * len(KEYS)
+        assert listed(cluster, ALL_BUCKETS) == sorted(b"b:" + key for key in KEYS)
+    assert stored(cluster) == 3 * len(KEYS)
+
+
+def test_a_load_that_another_has_overtaken_reaches_no_bucket() -> None:
+    cluster = MembershipCluster()
+    first = done(step(cluster, "stage"))["staged"]
+    done(step(cluster, "stage"))
+    assert isinstance(write(cluster, stored_bucket(b"b", first), KEYS[0], b"late"), Failure)
+    assert step(cluster, "swap", first).kind == "caller"
+    assert values(cluster) == []
+
+
+def test_deleting_all_buckets_takes_one_entry_and_deleting_one_leaves_the_others() -> None:
+    cluster = MembershipCluster()
+    longest = b"x" * 64
+    for round_ in range(2):
+        for bucket in (b"b", b"default", longest):
+            fill(cluster, bucket, b"v")
+        delete(cluster, b"b")
+        assert sizes(cluster) == [(b"default", len(KEYS)), (longest, len(KEYS))], round_
+        delete(cluster, ALL_BUCKETS)
+        assert (sizes(cluster), values(cluster, longest), values(cluster, b"default")) == ([], [], [])
+    assert not cluster.nodes[1].view.bucket_epochs.buckets
+
+
+def test_a_conditional_delete_spares_a_newer_bucket_epoch() -> None:
+    cluster = MembershipCluster()
+    node = cluster.nodes[1]
+    seen = node.bucket_epoch(b"b")
+    done(cluster.call(lambda reply: node.delete_buckets([b"b"], reply, seen)))
+    fill(cluster, b"b", b"v")
+    assert cluster.call(lambda reply: node.delete_buckets([b"b"], reply, seen)).kind == "caller"
+    assert len(values(cluster)) == len(KEYS)
+
+
+def test_a_context_from_before_replaces_nothing_and_meets_no_condition() -> None:
+    for conflicts in ("siblings", "none"):
+        cluster = of_kind(conflicts)
+        context = write(cluster, b"b", KEYS[0], b"old").context
+        delete(cluster, b"b")
+        write(cluster, b"b", KEYS[0], b"new")
+        if conflicts == "none":
+            assert not write(cluster, b"b", KEYS[0], b"late", context=context, condition=IF_UNCHANGED).done
+            assert values(cluster) == [b"new"]
+        else:
+            write(cluster, b"b", KEYS[0], b"late", context=context)
+            assert sorted(values(cluster)) == [b"late", b"new"]
+
+
+@pytest.mark.parametrize("bucket", [b"b", ALL_BUCKETS])
+def test_a_cursor_does_not_continue_in_another_bucket_epoch(bucket: bytes) -> None:
+    cluster = MembershipCluster()
+    fill(cluster, b"b", b"old")
+    for value in (b"1", b"2"):
+        cursor = cluster.call(partial(cluster.nodes[1].keys, KeysRequest(bucket, limit=2))).cursor
+        load(cluster, value)
+        assert cluster.call(partial(cluster.nodes[1].keys, KeysRequest(bucket, cursor=cursor))).kind == "caller"
+
+
+def test_the_previous_bucket_epoch_follows_new_members_and_properties() -> None:
+    cluster = MembershipCluster()
+    load(cluster, b"1")
+    load(cluster, b"2")
+    cluster.begin(1, MembershipChange("join", cluster.wait_to_join(4).name))
+    cluster.until_steady()
+    for changes in ({"n": "2"}, {"conflicts": "none"}):
+        done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", changes)))
+        cluster.until_steady()
+    cluster.run_until(lambda: stored(cluster) == 2 * 2 * len(KEYS), "two copies of each stay", step_ms=200)
+    assert values(cluster, node=4) == [b"2"] * len(KEYS)
+    done(step(cluster, "rollback"))
+    assert values(cluster, node=4) == [b"1"] * len(KEYS)
+
+
+@pytest.mark.parametrize(("action", "expected"), [(APPLY, b"1"), (COMMIT, None)])
+def test_a_transaction_stays_whole_when_the_bucket_of_its_primary_is_deleted(action: int, expected: bytes) -> None:
+    cluster = TransactionCluster()
+    cluster.interrupt(3, action, [("INCR", "a:k"), ("INCR", "y:k"), ("INCR", "z:k")])
+    delete(cluster, b"a")
+    cluster.come_back(3)
+    cluster.run_until(lambda: not cluster.pending() and all(n.view.drained_version for n in cluster.nodes.values()))
+    assert [cluster.client(1).call("GET", name) for name in ("a:k", "y:k", "z:k")] == [None, expected, expected]
+
+
+def test_watch_sees_a_delete_and_transactions_work_afterwards() -> None:
+    cluster = TransactionCluster()
+    client = cluster.client(2)
+    client.call("SET", "a:k", "1")
+    client.call("WATCH", "a:k")
+    delete(cluster, b"a")
+    cluster.client(2).call("SET", "a:k", "1")
+    assert client.multi([("INCR", "a:k")]) is None
+    assert client.multi([("INCR", "a:k"), ("INCR", "a:other")]) == [2, 1]
+
+
+def test_watch_of_an_absent_key_sees_a_write_that_was_deleted_with_its_bucket() -> None:
+    cluster = TransactionCluster()
+    client = cluster.client(2)
+    client.call("WATCH", "a:k", "b:k")
+    cluster.client(1).call("SET", "a:k", "1")
+    delete(cluster, b"a")
+    assert client.multi([("INCR", "b:k")]) is None
+    client.call("WATCH", "a:k", "b:k")
+    delete(cluster, b"c")
+    assert client.multi([("INCR", "a:k"), ("INCR", "b:k")]) == [1, 1]
+
+
+def test_sizes_count_live_keys_once_across_pages_and_with_a_node_away() -> None:
+    cluster = MembershipCluster(4)
+    expected = sorted((b"p%d" % index, 1 + index % 3) for index in range(15))
+    for bucket, count in expected:
+        for key in KEYS[:count]:
+            write(cluster, bucket, key, b"v")
+    write(cluster, b"gone", b"k", b"", delete=True)
+    cluster.world.run(100)
+    assert sizes(cluster) == sizes(cluster, limit=2) == expected
+    assert sizes(cluster, bucket=b"p2") == [(b"p2", 3)]
+    cluster.kill(4)
+    cluster.world.run(100)
+    assert sizes(cluster, limit=4) == expected
+
+
+def test_a_read_only_bucket_takes_loads_and_is_read_in_transactions_but_refuses_writes() -> None:
+    cluster = TransactionCluster()
+    done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"read_only": "true"})))
+    load(cluster, b"1")
+    assert write(cluster, b"b", KEYS[0], b"2", node=2).kind == "caller"
+    assert cluster.call(partial(cluster.nodes[1].delete_buckets, [b"b"])).kind == "caller"
+    client = cluster.client(2)
+    assert client.multi([("GET", "b:k0"), ("INCR", "a:k")]) == [b"1", 1]
+    client.call("MULTI")
+    assert "read-only" in str(client.call("INCR", "b:k0"))
+    assert client.call("INCR", "a:k") == b"QUEUED" and str(client.call("EXEC")).startswith("EXECABORT")
+    assert client.call("GET", "a:k") == b"1"
+    delete(cluster, ALL_BUCKETS)
+    assert (values(cluster), client.call("GET", "a:k")) == ([b"1"] * len(KEYS), None)
+
+
+def test_a_user_sees_only_readable_buckets_also_in_cursors() -> None:
+    cluster = MembershipCluster()
+    for index in range(9):
+        write(cluster, b"p%d" % index, b"k", b"v")
+    cluster.world.run(100)
+    account: Any = SimpleNamespace(reads=lambda name: name in (b"p2", b"p7"))
+    found, cursor = [], ""
+    while True:
+        page = cluster.call(partial(readable_sizes, cluster.nodes[1], account, SizesRequest(cursor=cursor, limit=2)))
+        found, cursor = found + [one.name for one in page.buckets], page.cursor
+        if not cursor:
+            break
+        assert account.reads(bytes.fromhex(cursor))
+    assert found == [b"p2", b"p7"]
+
+
+def test_a_large_bucket_is_estimated_from_some_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bucket_census, "COUNTED_MAX", 30)
+    monkeypatch.setattr(bucket_census, "DECODED_MAX", 10)
+    cluster = MembershipCluster(1)
+    for index in range(400):
+        write(cluster, b"b", b"k%d" % index, b"v")
+    assert 300 < sizes(cluster)[0][1] < 500
+
+
+def test_every_region_follows_a_swap_and_a_delete_and_keys_count_once() -> None:
+    cluster = MembershipCluster(4, regions=("eu", "us"))
+    fill(cluster, b"b", b"old")
+    load(cluster, b"new")
+    cluster.run_until(lambda: values(cluster, node=2) == [b"new"] * len(KEYS), "the other region has the load")
+    assert sizes(cluster) == [(b"b", len(KEYS))]
+    delete(cluster, b"b", node=2)
+    assert values(cluster, node=1) == []
+    cluster.run_until(lambda: not stored(cluster), "the records are removed", step_ms=200)
+
+
+def test_a_restore_that_holds_writes_also_holds_those_of_a_deleted_bucket() -> None:
+    cluster = MembershipCluster(1)
+    delete(cluster, b"b")
+    done(cluster.call(partial(cluster.nodes[1].hold_writes, b"b", 5_000)))
+    assert write(cluster, b"b", KEYS[0], b"v").kind == "unavailable"
+
+
+def test_rolling_back_all_buckets_twice_leaves_a_later_load_alone() -> None:
+    table = UNUSED.with_staged(b"early", 1).swapped_in(b"early", 1, 2)
+    table = table.with_staged(ALL_BUCKETS, 3).swapped_in(ALL_BUCKETS, 3, 4)
+    table = table.with_staged(b"late", 5).swapped_in(b"late", 5, 6)
+    for version, expected in ((7, [0, 1, 5]), (8, [3, 3, 5])):
+        table = table.rolled_back(ALL_BUCKETS, version)
+        assert [table.entry(name).live for name in (b"other", b"early", b"late")] == expected
+
+
+def test_forked_rings_keep_the_deletes_of_both() -> None:
+    ours, theirs = UNUSED.deleted([b"a"], 5), UNUSED.deleted([b"b"], 5).deleted([b"a"], 6)
+    assert not ours.is_dropped(stored_bucket(b"a", 6))
+    for merged in (ours.merged(theirs, 7), theirs.merged(ours, 7)):
+        assert [merged.entry(name).live for name in (b"a", b"b", b"c")] == [6, 5, 0]
+
+
+def test_a_delete_names_the_members_that_it_has_not_reached_and_works_during_a_join() -> None:
+    cluster = MembershipCluster()
+    fill(cluster, b"b", b"old")
+    cluster.begin(1, MembershipChange("join", cluster.wait_to_join(4).name))
+    delete(cluster, b"b")
+    write(cluster, b"b", KEYS[0], b"new")
+    cluster.until_steady()
+    assert values(cluster, node=4) == [b"new"]
+    cluster.kill(3)
+    assert done(cluster.call(partial(cluster.nodes[1].delete_buckets, [b"b"])))["unreached"] == ["n3"]
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_every_region_counts_each_key_once(conflicts: str) -> None:
+    cluster = MembershipCluster(6, regions=("eu", "us"))
+    done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts})))
+    cluster.until_steady()
+    fill(cluster, b"b", b"v")
+    cluster.world.run(1_000)
+    request = CountRequest(ALL_BUCKETS, lambda name: True, lambda: True)
+    assert [cluster.call(partial(cluster.nodes[node].count_keys, request)) for node in (1, 2)] == [len(KEYS)] * 2
+
+
+def test_a_swap_waits_until_every_region_has_the_load() -> None:
+    cluster = MembershipCluster(7, regions=("eu", "us"))
+    staged = done(step(cluster, "stage"))["staged"]
+    for near, far in product((1, 3, 5, 7), (2, 4, 6)):
+        cluster.cut(near, far)
+    cluster.world.run(3_000)
+    fill(cluster, stored_bucket(b"b", staged), b"new")
+    assert step(cluster, "swap", staged).kind == "unavailable"
+    cluster.heal()
+    cluster.run_until(lambda: isinstance(step(cluster, "swap", staged), Admin), "the swap is decided")
+    assert values(cluster, node=2) == [b"new"] * len(KEYS)

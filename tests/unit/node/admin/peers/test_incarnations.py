@@ -1,0 +1,156 @@
+"""What two stores conclude when they connect: which is the latest state, and which belongs to a copy of the cluster."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from quorate.base.errors import PeerError
+from quorate.dynamo.versions.actor import EPOCH_GIVEN_MAX
+from quorate.node.admin.peers.incarnations import (
+    AGE_SLACK_MS,
+    COEXISTENCE_MS,
+    CONTACTS_MAX,
+    INCARNATIONS_MET_MAX,
+    Contact,
+    Greeting,
+    Own,
+    Verdict,
+    decode_greeting,
+    encode_greeting,
+    judge,
+)
+
+HOUR = 3_600_000
+N2 = Own(2, [100, 200, 300], HOUR, {}, connected=True)
+"""This store: n2, in its third incarnation, for an hour."""
+
+
+def verdict(greeting: Greeting, own: Own = N2, incarnation: int = 10, sent: int = 0) -> Verdict:
+    """Return n2's verdict on a greeting from n1."""
+    return judge(own, 1, incarnation, greeting, sent)
+
+
+def knows(**changes: object) -> Own:
+    return msgspec.structs.replace(N2, **changes)
+
+
+@pytest.mark.parametrize("met", [[], [300], [200, 300], [100], [40, 50, 100]])
+def test_a_peer_that_knows_no_incarnation_that_this_store_has_forgotten_is_fine(met: list[int]) -> None:
+    """Incarnations before the oldest remembered one were dropped on purpose, and prove nothing."""
+    assert verdict(Greeting(0, {}, met)) is Verdict.FINE
+
+
+@pytest.mark.parametrize("met", [[250], [200, 250, 300], [150, 300]])
+def test_a_store_that_has_forgotten_a_incarnation_was_set_back(met: list[int]) -> None:
+    assert verdict(Greeting(0, {}, met)) is Verdict.SET_BACK
+
+
+@pytest.mark.parametrize(
+    ("met", "lasted_ms", "expected"),
+    [
+        ([100, 200], HOUR, Verdict.FINE),
+        ([100, 200], HOUR + AGE_SLACK_MS, Verdict.FINE),
+        ([100, 200], 2 * HOUR, Verdict.SET_BACK),
+        ([200, 300], 2 * HOUR, Verdict.FINE),
+        ([100], 2 * HOUR, Verdict.FINE),
+    ],
+    ids=["as long", "noted a little late", "longer", "the present one", "an earlier one"],
+)
+def test_a_incarnation_that_lasted_longer_than_the_disk_knows_was_set_back(
+    met: list[int], lasted_ms: int, expected: Verdict
+) -> None:
+    """The snapshot was taken while the store was in use, so that no incarnation is missing."""
+    own = knows(former_age_ms=HOUR)
+    assert verdict(Greeting(0, {}, met, lasted_ms), own) is expected
+    assert verdict(Greeting(0, {}, met, lasted_ms)) is Verdict.FINE, "the disk does not know how long it was"
+
+
+def test_a_new_store_has_forgotten_nothing() -> None:
+    assert verdict(Greeting(0, {}, [50, 300]), knows(incarnations=[400])) is Verdict.FINE
+
+
+def test_a_process_that_has_sent_less_than_was_received_was_set_back_with_its_memory() -> None:
+    received = Greeting(0, {2: Contact(300, frames=1_000)}, [300])
+    assert verdict(received, sent=1_000) is Verdict.FINE, "all of them arrived"
+    assert verdict(received, sent=5_000) is Verdict.FINE, "some were lost"
+    assert verdict(received, sent=999) is Verdict.RESUMED
+    of_another_incarnation = Greeting(0, {2: Contact(200, frames=1_000)}, [200])
+    assert verdict(of_another_incarnation, sent=0) is Verdict.FINE
+
+
+def test_a_later_incarnation_than_the_present_one_is_a_copy_s_unless_nobody_knows_this_store() -> None:
+    visited = Greeting(0, {}, [300, 400])
+    assert verdict(visited) is Verdict.VISITED
+    assert verdict(visited, knows(connected=False)) is Verdict.RESUMED
+
+
+# --- copies of the cluster ---
+
+ALSO_N3 = knows(contacts={3: Contact(30, since_ms=HOUR)})
+"""n3 has been connected with this store for an hour."""
+
+
+@pytest.mark.parametrize(
+    ("contacts", "expected"),
+    [
+        ({3: Contact(30, since_ms=HOUR)}, Verdict.FINE),
+        ({3: Contact(31, since_ms=HOUR)}, Verdict.ALIEN),
+        ({3: Contact(31, since_ms=COEXISTENCE_MS)}, Verdict.FINE),
+        ({3: Contact(31, since_ms=2 * HOUR, last_ms=HOUR)}, Verdict.FINE),
+        ({3: Contact(31)}, Verdict.FINE),
+        ({2: Contact(299, since_ms=HOUR)}, Verdict.ALIEN),
+        ({3: Contact(31, since_ms=HOUR, disk=31)}, Verdict.FINE),
+        ({4: Contact(40, since_ms=HOUR)}, Verdict.FINE),
+    ],
+    ids=["the same", "another store beside it", "a restart just now", "an earlier one", "of former days", "of ours",
+         "an empty disk that got its name", "a stranger"],
+)  # fmt: skip
+def test_two_stores_of_one_member_at_a_time_are_two_clusters(contacts: dict[int, Contact], expected: Verdict) -> None:
+    assert verdict(Greeting(HOUR, contacts), ALSO_N3) is expected
+
+
+def test_a_copy_that_ran_elsewhere_while_its_original_was_connected_is_no_restart() -> None:
+    """n1 is stopped for maintenance; the copy of it that has run all the morning finds its way here."""
+    original = knows(contacts={1: Contact(9, since_ms=HOUR, last_ms=60_000)})
+    assert verdict(Greeting(30_000, {}), original) is Verdict.FINE, "begun after the original was gone"
+    assert verdict(Greeting(HOUR, {}), original) is Verdict.ALIEN
+
+
+def test_a_peer_that_is_known_stays_welcome_whoever_has_visited_it() -> None:
+    polluted = Greeting(HOUR, {3: Contact(31, since_ms=HOUR), 2: Contact(299, since_ms=HOUR)}, [299])
+    assert verdict(polluted, ALSO_N3) is Verdict.ALIEN
+    acquainted = knows(contacts={**ALSO_N3.contacts, 1: Contact(10, since_ms=HOUR)})
+    assert verdict(polluted, acquainted) is Verdict.SET_BACK
+
+
+# --- on the wire ---
+
+
+def test_greetings_are_bounded() -> None:
+    contacts = {2**16 - 1 - number: Contact(2**48 - 1, 2**40, 2**47, 2**47) for number in range(CONTACTS_MAX)}
+    greeting = Greeting(2**47, contacts, [EPOCH_GIVEN_MAX] * INCARNATIONS_MET_MAX)
+    encoded = encode_greeting(greeting)
+    assert len(encoded) < 3_500, "it fits in a frame of the handshake"
+    assert decode_greeting(encoded) == greeting
+    assert decode_greeting(encode_greeting(Greeting(0, {}, [7, EPOCH_GIVEN_MAX + 1]))).met == [7]
+    assert decode_greeting(b"") == Greeting(0, {}), "a peer of an earlier release says nothing"
+
+
+@pytest.mark.parametrize(
+    "greeting",
+    [
+        Greeting(-1, {}),
+        Greeting(0, {1: Contact(1, 0, 2**60)}),
+        Greeting(0, {number: Contact(1) for number in range(CONTACTS_MAX + 1)}),
+        Greeting(0, {}, [1] * (INCARNATIONS_MET_MAX + 1)),
+    ],
+)
+def test_what_is_out_of_bounds_is_refused(greeting: Greeting) -> None:
+    with pytest.raises(PeerError, match="out of bounds"):
+        decode_greeting(encode_greeting(greeting))
+
+
+def test_what_is_no_greeting_is_refused() -> None:
+    with pytest.raises(PeerError, match="malformed"):
+        decode_greeting(b"\xc1")

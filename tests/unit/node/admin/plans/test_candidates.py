@@ -1,0 +1,174 @@
+"""Candidates: which nodes may wait to join, which are refused and why, and how long they are remembered."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.base.failure import Failure
+from quorate.interface.store import MembershipChange
+from quorate.metadata.contents import without_secrets
+from quorate.metadata.messages import CandidacyReply
+from quorate.node.admin.plans.candidates import CANDIDATES_MAX, SILENT_AFTER_MS
+from tests.unit.membership_cluster import MembershipCluster, ask, candidacy
+
+
+def waiting(cluster: MembershipCluster) -> list[str]:
+    return [row["name"] for row in cluster.call(cluster.nodes[1].members).document["candidates"]]
+
+
+def refusal(cluster: MembershipCluster, change: MembershipChange) -> str:
+    result = cluster.call(lambda reply: cluster.nodes[1].plan(change, reply))
+    assert isinstance(result, Failure) and result.kind == "caller"
+    return result.message
+
+
+def test_a_candidate_is_noted_and_told_where_it_stands() -> None:
+    cluster = MembershipCluster(3)
+    reply = ask(cluster, candidacy())
+    assert (reply.refused, reply.ring) == ("", without_secrets(cluster.founding))
+    assert reply.grace_s == cluster.options.grace_ms // 1000
+    assert waiting(cluster) == ["n7"]
+
+
+@pytest.mark.parametrize(
+    ("changes", "reason"),
+    [
+        ({"id": "7"}, "malformed"),
+        ({"name": ""}, "malformed"),
+        ({"name": "x" * 261}, "malformed"),
+        ({"host": "x" * 261}, "malformed"),
+        ({"software": "x" * 261}, "malformed"),
+        ({"weight": 0}, "weight is from 1"),
+        ({"weight": 1_001}, "weight is from 1"),
+        ({"peer_address": "nowhere"}, "address"),
+        ({"client_address": "127.0.0.1:99999"}, "address"),
+        ({"http_address": ""}, "address"),
+        ({"peer_address": "h" * 256 + ":7601"}, "more than 260 characters"),
+        ({"client_address": "h" * 256 + ":7401"}, "more than 260 characters"),
+        ({"http_address": "h" * 256 + ":7501"}, "more than 260 characters"),
+    ],
+)
+def test_what_cannot_become_a_member_is_told_why(changes: dict[str, Any], reason: str) -> None:
+    cluster = MembershipCluster(3)
+    assert reason in ask(cluster, candidacy(**changes)).refused
+    assert waiting(cluster) == []
+
+
+def test_bounds_themselves_are_let_in() -> None:
+    cluster = MembershipCluster(3)
+    address = "h" * 255 + ":7601"
+    bounds: list[dict[str, Any]] = [
+        {"weight": 1_000},
+        {"host": "x" * 260},
+        {"name": "y" * 260},
+        {"peer_address": address},
+    ]
+    for index, changes in enumerate(bounds, 10):
+        assert ask(cluster, candidacy(index, **changes)).refused == ""
+    assert len(waiting(cluster)) == 4
+
+
+def ask_for_a_place(cluster: MembershipCluster, name: str) -> CandidacyReply:
+    """Return n1's answer to a node with an empty disk and the name of a member."""
+    reply: CandidacyReply = cluster.call(lambda answer: cluster.nodes[1].on_candidacy(candidacy(name=name), answer))
+    return reply
+
+
+def test_a_member_whose_disk_was_lost_gets_its_identity_back() -> None:
+    cluster = MembershipCluster(3)
+    cluster.kill(2)
+    cluster.world.run(5_000)
+    reply = ask_for_a_place(cluster, "n2")
+    assert (reply.refused, reply.waits_for, reply.returns_as) == ("", "", cluster.own[2].id)
+    assert waiting(cluster) == [], "no operator has to accept it"
+
+
+def test_a_member_that_anybody_can_reach_keeps_its_identity() -> None:
+    """N1 cannot reach n2, and n3 can."""
+    cluster = MembershipCluster(3)
+    cluster.cut(1, 2)
+    cluster.world.run(5_000)
+    reply = ask_for_a_place(cluster, "n2")
+    assert "'n2' is running at 127.0.0.1:7602 and answered n3 just now" in reply.refused
+    assert reply.returns_as == ""
+
+
+def test_a_minority_gives_no_identity_back() -> None:
+    """The others may all be well, on the other side of a split network."""
+    cluster = MembershipCluster(5)
+    for number in (3, 4, 5):
+        cluster.kill(number)
+    cluster.world.run(5_000)
+    reply = ask_for_a_place(cluster, "n3")
+    assert (reply.refused, reply.returns_as) == ("", "")
+    assert "2 of the 4 other members of the cluster can be reached" in reply.waits_for
+    assert "quorate force --lost n3 --lost n4 --lost n5" in reply.waits_for
+
+
+def test_a_split_network_gives_no_identity_back() -> None:
+    """n4 and n5 may both be well, and acknowledge each other's writes. Their old stores would then meet new ones."""
+    cluster = MembershipCluster(5)
+    cluster.kill(4)
+    cluster.kill(5)
+    cluster.world.run(5_000)
+    reply = ask_for_a_place(cluster, "n4")
+    assert (reply.refused, reply.returns_as) == ("", "")
+    assert "n5 cannot be reached either" in reply.waits_for
+    assert "`quorate leave n5 --stopped`" in reply.waits_for
+    cluster.come_back(5)
+    cluster.world.run(5_000)
+    assert ask_for_a_place(cluster, "n4").returns_as == cluster.own[4].id
+
+
+def test_a_member_that_still_asks_is_told_the_ring_and_not_noted() -> None:
+    cluster = MembershipCluster(3)
+    assert ask(cluster, candidacy(2)).refused == ""
+    assert waiting(cluster) == []
+
+
+def test_a_node_that_was_removed_is_refused_for_ever() -> None:
+    cluster = MembershipCluster(4)
+    cluster.begin(1, MembershipChange("leave", "n4"))
+    cluster.until_steady()
+    assert "was removed" in ask(cluster, candidacy(4)).refused
+    assert "was removed" in ask(cluster, candidacy(4, name="other")).refused
+    assert "no node called 'n4' waits" in refusal(cluster, MembershipChange("join", "n4"))
+    assert ask(cluster, candidacy(8, name="n4")).refused == "", "its name is free again"
+
+
+def test_who_falls_silent_is_forgotten() -> None:
+    cluster = MembershipCluster(3)
+    ask(cluster, candidacy())
+    cluster.world.run(SILENT_AFTER_MS - 100)
+    assert waiting(cluster) == ["n7"]
+    cluster.world.run(200)
+    assert waiting(cluster) == []
+    assert "candidates: none" in refusal(cluster, MembershipChange("join", "n7"))
+
+
+def test_of_too_many_the_one_that_was_silent_for_longest_makes_room() -> None:
+    """Anyone with the cluster secret can invent candidates. Those must not keep real ones out."""
+    cluster = MembershipCluster(3)
+    for index in range(10, 10 + CANDIDATES_MAX):
+        ask(cluster, candidacy(index))
+    ask(cluster, candidacy(10))
+    ask(cluster, candidacy(7))
+    present = waiting(cluster)
+    assert len(present) == CANDIDATES_MAX and {"n7", "n10"} <= set(present) and "n11" not in present
+
+
+def test_of_two_with_one_name_the_id_says_which() -> None:
+    cluster = MembershipCluster(3)
+    ask(cluster, candidacy(7))
+    ask(cluster, candidacy(8, name="n7"))
+    assert "2 candidates are called 'n7'" in refusal(cluster, MembershipChange("join", "n7"))
+    assert cluster.plan(1, MembershipChange("join", f"{8:032x}"))["kind"] == "join"
+
+
+def test_a_wish_for_somebody_who_is_not_there_says_what_to_do() -> None:
+    cluster = MembershipCluster(3)
+    message = refusal(cluster, MembershipChange("join", "n9"))
+    assert "quorate start --name n9" in message and "127.0.0.1:7601" in message
+    assert "no member is called 'n9'. Members: n1, n2, n3" in refusal(cluster, MembershipChange("leave", "n9"))

@@ -1,0 +1,218 @@
+"""Leaving, replacing, another weight, aborting: what the ring, the data and the nodes are like afterwards."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.base.failure import Failure
+from quorate.dynamo.ring.transition import Stage
+from quorate.interface.store import Admin, MembershipChange
+from quorate.metadata.paxos.protocol import Prepare
+from quorate.net.messages import PeerMessage
+from tests.unit.membership_cluster import MembershipCluster
+
+LEAVE = MembershipChange("leave", "n2")
+
+
+def stocked(size: int, **more: object) -> MembershipCluster:
+    cluster = MembershipCluster(size, **more)
+    cluster.stock()
+    return cluster
+
+
+@pytest.mark.extended
+def test_a_member_leaves_and_ends_when_nothing_needs_it() -> None:
+    cluster = stocked(4)
+    cluster.begin(2, LEAVE)
+    cluster.run_until(lambda: cluster.ended == [2], "it says that it has nothing more to do")
+    cluster.check_all()
+    assert [member.number for member in cluster.ring_now().members] == [1, 3, 4]
+    assert [gone.number for gone in cluster.ring_now().departed] == [2]
+
+
+def test_a_member_that_has_stopped_leaves_without_being_waited_for() -> None:
+    cluster = stocked(4)
+    cluster.kill(2)
+    cluster.begin(1, MembershipChange("leave", "n2", stopped=True))
+    cluster.check_all()
+    assert [member.number for member in cluster.ring_now().members] == [1, 3, 4]
+
+
+@pytest.mark.extended
+def test_a_removed_node_that_comes_back_is_no_member_and_ends() -> None:
+    cluster = stocked(4)
+    cluster.kill(2)
+    cluster.begin(1, MembershipChange("leave", "n2", stopped=True))
+    cluster.check_agreement()
+    cluster.join(2)
+    cluster.run_until(lambda: cluster.ended == [2], "it hands over what it holds, and ends")
+    cluster.check_all()
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("stopped", [False, True])
+def test_a_member_is_replaced(stopped: bool) -> None:
+    cluster = stocked(3)
+    cluster.wait_to_join(4)
+    if stopped:
+        cluster.kill(2)
+    before = cluster.ring.owners
+    cluster.begin(1, MembershipChange("replace", "n2", by="n4", stopped=stopped))
+    cluster.until_steady()
+    if not stopped:
+        cluster.run_until(lambda: cluster.ended == [2], "the one that was replaced ends")
+    cluster.check_all()
+    assert cluster.ring_now().owners == [4 if owner == 2 else owner for owner in before]
+
+
+def test_a_change_that_nobody_votes_for_at_first_is_not_planned_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planning can stall a busy node until its peers disconnect. If each attempt planned again, none would succeed."""
+    cluster = stocked(4)
+    change = MembershipChange("weight", "n2", weight=3)
+    plan_id = cluster.plan(1, change)["id"]
+    reconfiguration = cluster.nodes[1].ring_service.reconfiguration
+    plan, transmit = reconfiguration._plan, cluster.transmit
+    planned: list[MembershipChange] = []
+    lost: list[PeerMessage] = []
+
+    def lose_first(sender: int, target: int, message: PeerMessage) -> None:
+        if isinstance(message, Prepare) and len(lost) < 3:
+            lost.append(message)
+        else:
+            transmit(sender, target, message)
+
+    monkeypatch.setattr(cluster, "transmit", lose_first)
+    monkeypatch.setattr(reconfiguration, "_plan", lambda ring, wanted: planned.append(wanted) or plan(ring, wanted))
+    assert isinstance(cluster.commit(1, change, plan_id), Admin)
+    assert len(lost) == 3 and planned == [change]
+
+
+@pytest.mark.extended
+def test_another_weight_moves_tokens_and_no_members() -> None:
+    cluster = stocked(5)
+    owned = cluster.ring.owners.count(2)
+    cluster.begin(3, MembershipChange("weight", "n2", weight=3))
+    cluster.check_all()
+    ring = cluster.ring_now()
+    assert ring.owners.count(2) > owned and ring.member(2).weight == 3
+    assert len(ring.members) == 5 and ring.departed == []
+
+
+@pytest.mark.slow
+def test_another_zone_moves_replicas_and_no_tokens() -> None:
+    cluster = stocked(6)
+    for name, zone in (("n2", "b"), ("n4", "b"), ("n6", "c")):
+        cluster.begin(3, MembershipChange("relocate", name, zone=zone))
+        cluster.check_all()
+    ring = cluster.ring_now()
+    assert [member.zone for member in ring.members] == ["z", "b", "z", "b", "z", "c"]
+    assert ring.owners == cluster.ring.owners
+    zones = {member.number: member.zone for member in ring.members}
+    view = cluster.nodes[1].view
+    assert all(len({zones[number] for number in found.read_replicas}) == 3 for found in view.bucket(b"b").placements)
+
+
+def test_a_host_that_leaves_too_few_is_refused() -> None:
+    cluster = MembershipCluster(3)
+    result = cluster.call(lambda reply: cluster.nodes[1].plan(MembershipChange("relocate", "n1", host="h2"), reply))
+    assert isinstance(result, Failure)
+    assert result.message == "n=3 needs 3 hosts, and only 2 would remain. Choose another host"
+
+
+@pytest.mark.parametrize("change", [{}, {"zone": "z"}, {"zone": "z" * 261}, {"host": "a\nb"}])
+def test_places_that_change_nothing_or_cannot_be_are_refused(change: dict[str, str]) -> None:
+    cluster = MembershipCluster(3)
+    result = cluster.call(lambda reply: cluster.nodes[1].plan(MembershipChange("relocate", "n1", **change), reply))
+    assert isinstance(result, Failure) and result.kind == "caller"
+
+
+@pytest.mark.parametrize("weight", [0, -1, 1_001, 1 << 70])
+def test_a_weight_that_no_member_can_have_is_refused_with_the_reason(weight: int) -> None:
+    """A weight of 1 << 70 cannot be encoded, and must give an error instead of an exception without a reply."""
+    cluster = MembershipCluster(3)
+    change, node = MembershipChange("weight", "n1", weight=weight), cluster.nodes[2]
+    for result in (
+        cluster.call(lambda reply: node.plan(change, reply)),
+        cluster.call(lambda reply: node.commit(change, "0" * 16, reply)),
+    ):
+        assert isinstance(result, Failure) and result.kind == "caller" and "from 1 to 1000" in result.message
+
+
+def test_a_weight_that_moves_no_replica_is_one_version() -> None:
+    """With three members, each stores every partition, whoever owns it."""
+    cluster = MembershipCluster(1)
+    cluster.begin(1, MembershipChange("weight", "n1", weight=2))
+    ring = cluster.nodes[1].ring()
+    assert (ring.version, ring.transition, ring.member(1).weight) == (2, None, 2)
+
+
+@pytest.mark.extended
+def test_a_plan_is_taken_back_as_long_as_the_side_before_is_read() -> None:
+    cluster = stocked(3)
+    candidate = cluster.wait_to_join(4)
+    cluster.begin(1, MembershipChange("join", "n4"))
+    cluster.until_stage(Stage.CONNECT)
+    assert isinstance(cluster.abort(3), Admin)
+    ring = cluster.nodes[3].ring()
+    assert (ring.version, ring.transition, ring.departed, ring.last_number) == (3, None, [], 4)
+    assert ring.owners == cluster.ring.owners
+    assert 4 not in cluster.nodes, "it did not even hear of it"
+    cluster.check_all()
+    # It may try again, and is given another number then.
+    cluster.begin(2, MembershipChange("join", candidate.id))
+    cluster.check_all()
+    assert [member.number for member in cluster.ring_now().members] == [1, 2, 3, 5]
+
+
+@pytest.mark.extended
+def test_a_newcomer_whose_plan_was_taken_back_ends() -> None:
+    cluster = stocked(3)
+    cluster.wait_to_join(4)
+    cluster.begin(1, MembershipChange("join", "n4"))
+    cluster.run_until(lambda: 4 in cluster.nodes, "it enters")
+    cluster.world.run(50)
+    assert isinstance(cluster.abort(1), Admin)
+    cluster.world.run(5)
+    assert cluster.nodes[4].ring().version == 4, "it is told at once"
+    cluster.run_until(lambda: cluster.ended == [4], "it has nothing to do here")
+    cluster.wait_to_join(5)
+    cluster.begin(2, MembershipChange("join", "n5"))
+    cluster.check_all()
+    assert [member.number for member in cluster.ring_now().members] == [1, 2, 3, 5]
+
+
+def test_what_was_written_during_a_plan_that_was_taken_back_is_not_lost() -> None:
+    cluster = stocked(3)
+    cluster.wait_to_join(4)
+    cluster.begin(1, MembershipChange("join", "n4"))
+    cluster.until_stage(Stage.READ_OLD)
+    for index in range(20):
+        assert not isinstance(cluster.put(1 + index % 3, b"new%d" % index, b"v", w=2), Failure)
+    assert isinstance(cluster.abort(1), Admin)
+    cluster.until_steady()
+    for index in range(20):
+        for number in (1, 2, 3):
+            assert cluster.read(number, b"new%d" % index) == [b"v"]
+
+
+@pytest.mark.extended
+def test_a_plan_that_is_read_by_already_can_only_go_forward() -> None:
+    cluster = stocked(3)
+    cluster.wait_to_join(4)
+    cluster.begin(1, MembershipChange("join", "n4"))
+    cluster.until_stage(Stage.READ_NEW)
+    number = next(number for number in cluster.running() if cluster.stage(number) == Stage.READ_NEW)
+    refused = cluster.abort(number)
+    assert isinstance(refused, Failure) and "only go forward" in refused.message
+    cluster.check_all()
+    nothing = cluster.abort(1)
+    assert isinstance(nothing, Failure) and "no plan is under way" in nothing.message
+
+
+def test_nothing_is_done_by_looking_at_a_plan() -> None:
+    cluster = stocked(4)
+    document = cluster.plan(1, LEAVE)
+    assert document["id"] == cluster.plan(3, LEAVE)["id"], "every member makes the same plan"
+    assert all(node.ring() == cluster.ring for node in cluster.nodes.values())
+    wrong = cluster.commit(1, LEAVE, "0" * 16)
+    assert isinstance(wrong, Failure) and "the ring has changed" in wrong.message

@@ -1,0 +1,101 @@
+"""A cluster of one node grows: its writes go on, also if the newcomer dies before it has connected."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from quorate.base.failure import Failure
+from quorate.base.members import Member
+from quorate.dynamo.requests import GetResult, PutResult
+from quorate.dynamo.ring.transition import Stage
+from quorate.interface.store import MembershipChange
+from quorate.metadata.paxos.protocol import RingValue
+from tests.unit.membership_cluster import KEYS, MembershipCluster
+
+STARTS_AFTER_MS = 3_000
+"""The time that the joining node takes to open its store."""
+
+
+class SlowStarts(MembershipCluster):
+    """A cluster whose joining nodes take a while to start serving."""
+
+    starting = 0
+    """The newcomer that has been told that it is joined, and is opening its store."""
+
+    def _enter(self, own: Member, ring: RingValue) -> None:
+        self.own[own.number] = own
+        self.founding_of[own.number] = ring
+        self.starting = own.number
+
+
+def invited(number: int = 2) -> SlowStarts:
+    """One node with data, and a plan that has just begun to let another one in."""
+    cluster = SlowStarts(1)
+    for key in KEYS:
+        assert isinstance(cluster.put(1, key, b"v-" + key), PutResult)
+    cluster.wait_to_join(number)
+    cluster.begin(1, MembershipChange("join", f"n{number}"))
+    return cluster
+
+
+def write_while(cluster: SlowStarts, goes_on: Callable[[], bool]) -> int:
+    """Write and read one key after another while `goes_on()`, and return the number of keys."""
+    count = 0
+    while goes_on():
+        key = KEYS[count % len(KEYS)]
+        put = cluster.put(1, key, b"v-" + key)
+        assert isinstance(put, PutResult), (cluster.stage(1), put)
+        assert isinstance(cluster.get(1, key), GetResult)
+        cluster.world.run(5)
+        count += 1
+    return count
+
+
+@pytest.mark.extended
+def test_writes_go_on_while_the_second_node_starts_and_joins() -> None:
+    cluster = invited()
+    starts_ms = cluster.world.now_ms + STARTS_AFTER_MS
+    assert write_while(cluster, lambda: cluster.world.now_ms < starts_ms) > 100
+    assert cluster.starting == 2 and not cluster.steady()
+    cluster.join(2, newborn=True)
+    write_while(cluster, lambda: not cluster.steady())
+    assert [member.number for member in cluster.ring_now().members] == [1, 2]
+    assert cluster.nodes[1].bucket_properties(b"b").w == 2
+    cluster.check_all()
+
+
+@pytest.mark.slow
+def test_a_newcomer_that_never_connects_has_its_plan_taken_back() -> None:
+    cluster = invited()
+    cluster.world.run(30_000)
+    assert cluster.stage(1) == Stage.CONNECT
+    document = cluster.call(cluster.nodes[1].transfers).document
+    assert "n2: not answering" in document["blocked"][0] and "taken back" in document["blocked"][0]
+    write_while(cluster, lambda: not cluster.steady())
+    assert [member.number for member in cluster.ring_now().members] == [1]
+    cluster.join(2, newborn=True)
+    cluster.run_until(lambda: cluster.ended == [2], "the newcomer hears of it and ends")
+    cluster.wait_to_join(2)
+    cluster.begin(1, MembershipChange("join", "n2"))
+    cluster.run_until(lambda: cluster.starting == 3, "it may try again")
+    cluster.join(3, newborn=True)
+    cluster.check_all()
+
+
+def test_a_newcomer_that_dies_later_is_named_with_the_way_out(caplog: pytest.LogCaptureFixture) -> None:
+    """The joining node may hold a write by then, so only the operator may abort."""
+    cluster = invited()
+    cluster.run_until(lambda: cluster.starting == 2, "it is told")
+    cluster.in_haste = False
+    cluster.join(2, newborn=True)
+    cluster.until_stage(Stage.READ_OLD)
+    cluster.kill(2)
+    cluster.world.run(120_000)
+    assert cluster.stage(1) == Stage.READ_OLD
+    found = [record.getMessage() for record in caplog.records if "quorate abort" in record.getMessage()]
+    assert len(found) == 1 and "n2: not answering" in found[0]
+    assert not isinstance(cluster.abort(1), Failure)
+    write_while(cluster, lambda: not cluster.steady())
+    assert isinstance(cluster.put(1, KEYS[0], b"v-" + KEYS[0]), PutResult)

@@ -1,0 +1,250 @@
+"""Concurrent changes and dying proposers: there is one history, and each change happens at most once."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.base.errors import CallerError, StorageError
+from quorate.base.failure import Failure
+from quorate.interface.store import Admin, MembershipChange
+from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.paxos.protocol import Accept, Announcement, Assent, Prepare, Promise, Refusal
+from quorate.net.messages import PeerMessage
+from quorate.node.common.ring.decisions import Change, Decided
+from tests.unit.membership_cluster import MembershipCluster
+
+STEPS = range(1, 14)
+"""Covers all messages of a proposer among three voters (prepares, accepts and announcements), and a few more."""
+
+
+def test_of_two_plans_at_once_the_second_is_refused_while_the_first_is_under_way() -> None:
+    cluster = MembershipCluster(4)
+    cluster.stock()
+    changes = {1: MembershipChange("leave", "n3"), 2: MembershipChange("leave", "n4")}
+    plans = {number: cluster.plan(number, change)["id"] for number, change in changes.items()}
+    results: dict[int, Admin | Failure] = {}
+    for number, change in changes.items():
+        cluster.nodes[number].commit(
+            change, plans[number], lambda reply, number=number: results.update({number: reply})
+        )  # type: ignore[misc]
+    cluster.run_until(lambda: len(results) == 2, "both are answered")
+    done = [number for number, result in results.items() if isinstance(result, Admin)]
+    assert len(done) == 1
+    (refused,) = (result for result in results.values() if isinstance(result, Failure))
+    assert refused.kind == "caller" and f"plan {plans[done[0]]} is under way" in refused.message
+    cluster.until_steady()
+    cluster.check_all()
+    gone = {1: 3, 2: 4}[done[0]]
+    assert [member.number for member in cluster.ring_now().members] == [n for n in (1, 2, 3, 4) if n != gone]
+
+
+def test_a_plan_that_was_committed_twice_happens_once() -> None:
+    cluster = MembershipCluster(4)
+    change = MembershipChange("leave", "n4")
+    plan = cluster.plan(1, change)["id"]
+    results: list[Admin | Failure] = []
+    cluster.nodes[1].commit(change, plan, results.append)
+    cluster.nodes[2].commit(change, plan, results.append)
+    cluster.run_until(lambda: len(results) == 2, "both are answered")
+    assert sum(isinstance(result, Admin) for result in results) >= 1
+    for result in results:
+        assert isinstance(result, Admin) or "under way" in result.message or "begun already" in result.message
+    cluster.until_steady()
+    assert cluster.ring_now().version == 4
+    assert [gone.number for gone in cluster.ring_now().departed] == [4]
+
+
+def test_two_buckets_that_are_changed_at_once_through_two_nodes_are_both_changed() -> None:
+    cluster = MembershipCluster(3)
+    results: list[Admin | Failure] = []
+    for number in (1, 2, 3):
+        bucket = b"b%d" % number
+        cluster.nodes[number].set_bucket(bucket, {"ttl": f"{number}"}, results.append)
+        cluster.nodes[number].set_bucket(
+            b"same", {("n", "w", "r")[number - 1]: "1" if number > 1 else "2"}, results.append
+        )
+    cluster.run_until(lambda: len(results) == 6, "all are answered")
+    cluster.until_steady()
+    assert all(isinstance(result, Admin) for result in results)
+    for node in cluster.nodes.values():
+        assert node.ring().version == 1 + 3 + 3 * 3, "n, r and w take three versions each"
+        same = node.bucket_properties(b"same")
+        assert (same.n, same.r, same.w) == (2, 1, 1)
+        assert [node.bucket_properties(b"b%d" % number).ttl for number in (1, 2, 3)] == [1, 2, 3]
+    cluster.check_agreement()
+
+
+class Cut(Exception):
+    pass
+
+
+def kill_after(cluster: MembershipCluster, number: int, messages: int) -> None:
+    """The node is killed right after it has sent so many messages about the decision."""
+    transmit = cluster.transmit
+    left = messages
+
+    def counting(sender: int, target: int, message: PeerMessage) -> None:
+        nonlocal left
+        if not cluster.ports[sender].alive:
+            return
+        transmit(sender, target, message)
+        if sender == number and isinstance(message, (Prepare, Accept, Announcement)):
+            left -= 1
+            if left == 0:
+                cluster.kill(number)
+
+    cluster.transmit = counting  # type: ignore[method-assign]
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("messages", STEPS)
+def test_the_proposer_dies_after_each_of_its_messages(messages: int) -> None:
+    """The plan either finishes or never begins, and all members agree on which, including the restarted proposer."""
+    cluster = MembershipCluster(4)
+    cluster.stock()
+    change = MembershipChange("leave", "n4")
+    plan = cluster.plan(1, change)["id"]
+    kill_after(cluster, 1, messages)
+    answers: list[Admin | Failure] = []
+    cluster.nodes[1].commit(change, plan, answers.append)
+    cluster.world.run(30_000)
+    dead = not cluster.ports[1].alive
+    assert dead or messages > 6
+    for number in cluster.running():
+        assert cluster.nodes[number].rings.chain.unfinished is None, "no vote is left in the air"
+    if dead:
+        cluster.join(1)
+    cluster.until_steady()
+    ring = cluster.ring_now()
+    assert ring.version in (1, 4)
+    if answers and isinstance(answers[0], Admin):
+        assert ring.version == 4, "what was confirmed has happened"
+    cluster.check_all()
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("messages", STEPS)
+def test_the_proposer_of_a_stage_dies_after_each_of_its_messages(messages: int) -> None:
+    """Whichever stage's proposer dies, the others finish the plan."""
+    cluster = MembershipCluster(5)
+    cluster.stock()
+    cluster.begin(2, MembershipChange("leave", "n5"))
+    kill_after(cluster, 1, messages)  # The first to drive the plan on.
+    cluster.world.run(60_000)
+    rings = {cluster.nodes[number].ring().version for number in cluster.running()}
+    assert rings == {4}, "nobody waits for the one that died"
+    if not cluster.ports[1].alive:
+        cluster.join(1)
+    cluster.check_all()
+
+
+def deaf_and_once_only(monkeypatch: pytest.MonkeyPatch, cluster: MembershipCluster) -> list[int]:
+    """Drop all votes for n1, and give it a change that is valid only once. Returns the versions on which it was
+    tried."""
+    decisions = cluster.nodes[1].ring_service.decisions
+    genuine, transmit = decisions.decide, cluster.transmit
+    tried: list[int] = []
+
+    def once(change: Change, done: Decided) -> None:
+        def checked(present: ClusterMetadata) -> ClusterMetadata:
+            if tried and present.ring.version != tried[0]:
+                tried.append(present.ring.version)
+                raise CallerError("it makes no sense any more")
+            tried[:] = [present.ring.version]
+            return change(present)
+
+        genuine(checked, done)
+
+    def without_assents(sender: int, target: int, message: PeerMessage) -> None:
+        if not (target == 1 and isinstance(message, Assent)):
+            transmit(sender, target, message)
+
+    monkeypatch.setattr(decisions, "decide", once)
+    monkeypatch.setattr(cluster, "transmit", without_assents)
+    return tried
+
+
+def test_a_change_that_another_proposer_brings_to_its_end_is_not_called_refused(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """n1 receives no votes, and n2 completes n1's proposal. n1 must report success, and not apply its change again."""
+    cluster = MembershipCluster(3)
+    tried = deaf_and_once_only(monkeypatch, cluster)
+    answers: dict[int, Admin | Failure] = {}
+    cluster.nodes[1].set_bucket(b"first", {"ttl": "7"}, lambda reply: answers.update({1: reply}))
+    cluster.run_until(lambda: cluster.nodes[3].rings.chain.unfinished is not None, "it is voted for")
+    cluster.nodes[2].set_bucket(b"second", {"ttl": "8"}, lambda reply: answers.update({2: reply}))
+    cluster.run_until(lambda: len(answers) == 2, "both are answered")
+    assert tried == [1], "it was proposed upon one ring, and is not asked for again"
+    assert all(isinstance(answer, Admin) for answer in answers.values()), answers
+    assert [cluster.nodes[3].bucket_properties(bucket).ttl for bucket in (b"first", b"second")] == [7, 8]
+
+
+def test_a_change_is_done_when_the_ring_with_it_is_durable_and_not_refused_meanwhile(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """n2 completes n1's proposal while n1's disk is slow. n1 must report success only once that ring is durable on
+    it."""
+    cluster, answers = MembershipCluster(3), list[Admin | Failure]()
+    tried = deaf_and_once_only(monkeypatch, cluster)
+    cluster.nodes[1].set_bucket(b"first", {"ttl": "7"}, answers.append)
+    chains = {number: cluster.nodes[number].rings.chain for number in cluster.nodes}
+    cluster.run_until(lambda: None not in {chain.unfinished for chain in chains.values()}, "all have voted for it")
+    held = cluster.engines[1].held_syncs = []
+    cluster.run_until(lambda: chains[1].ring.version == 2, "another proposer has brought it to its end")
+    cluster.world.run(5_000)
+    assert chains[1].confirmed.version == 1
+    assert answers == []
+    assert tried == [1]
+    cluster.engines[1].held_syncs = None
+    for synced in held:
+        synced(None)
+    cluster.run_until(lambda: bool(answers), "it is answered")
+    assert isinstance(answers[0], Admin) and answers[0].document["ttl"] == 7, answers
+
+
+def test_a_change_that_the_disk_does_not_take_once_it_was_decided_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+    """n1 hears that its change was decided, and then its disk fails. The other members use the new ring, and n1 does
+    not."""
+    cluster, answers = MembershipCluster(3), list[Admin | Failure]()
+    deaf_and_once_only(monkeypatch, cluster)
+    cluster.nodes[1].set_bucket(b"first", {"ttl": "7"}, answers.append)
+    chains = {number: cluster.nodes[number].rings.chain for number in cluster.nodes}
+    cluster.run_until(lambda: None not in {chain.unfinished for chain in chains.values()}, "all have voted for it")
+    held = cluster.engines[1].held_syncs = []
+    cluster.run_until(lambda: chains[1].ring.version == 2, "another proposer has brought it to its end")
+    cluster.world.run(5_000)
+    for synced in held:
+        synced(StorageError("the disk is broken"))
+    cluster.run_until(lambda: bool(answers), "it is answered")
+    assert isinstance(answers[0], Failure) and answers[0].kind == "unknown", answers
+    assert cluster.nodes[3].bucket_properties(b"first").ttl == 7
+
+
+def test_a_change_that_was_decided_and_changed_again_is_not_made_once_more(monkeypatch: pytest.MonkeyPatch) -> None:
+    """n1 misses both the decision on its proposal and a later change. Applying its change again would undo the later
+    one."""
+    cluster = MembershipCluster(3)
+    transmit = cluster.transmit
+    deaf_to: tuple[type[PeerMessage], ...] = (Assent,)
+
+    def without_rings(sender: int, target: int, message: PeerMessage) -> None:
+        if not (target == 1 and isinstance(message, deaf_to)):
+            transmit(sender, target, message)
+
+    monkeypatch.setattr(cluster, "transmit", without_rings)
+    answers: dict[int, Admin | Failure] = {}
+    cluster.nodes[1].set_bucket(b"b", {"ttl": "7"}, lambda reply: answers.update({1: reply}))
+    chain = cluster.nodes[3].rings.chain
+    cluster.run_until(lambda: chain.unfinished is not None, "it is voted for")
+    deaf_to = (Assent, Announcement, Refusal, Promise, Prepare, Accept)
+    cluster.nodes[2].set_bucket(b"b", {"ttl": "8"}, lambda reply: answers.update({2: reply}))
+    cluster.run_until(lambda: chain.confirmed.version == 3, "both are decided")
+    assert 1 not in answers
+    deaf_to = ()
+    cluster.run_until(lambda: len(answers) == 2, "both are answered")
+    cluster.world.run(10_000)
+    assert [node.bucket_properties(b"b").ttl for node in cluster.nodes.values()] == [8, 8, 8]
+    assert isinstance(answers[1], Failure) and "changed again since" in answers[1].message, answers[1]

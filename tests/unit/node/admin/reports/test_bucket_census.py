@@ -1,0 +1,36 @@
+"""What a listing of many buckets costs: scans in all, and records in each turn of the event loop."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.dynamo.requests import PutResult
+from quorate.node.admin.reports import bucket_census
+from tests.unit.bucket_commands import sizes
+from tests.unit.long_commands import calls_per_turn
+from tests.unit.membership_cluster import MembershipCluster
+
+pytestmark = pytest.mark.sources
+
+
+@pytest.mark.extended
+def test_each_tiny_bucket_costs_about_one_scan_in_the_whole_cluster(monkeypatch: pytest.MonkeyPatch):
+    cluster, names = MembershipCluster(3), [b"p%03d" % number for number in range(600)]
+    for name in names:
+        assert isinstance(cluster.put(1, b"k", b"v", bucket=name), PutResult)
+    cluster.world.run(50)
+    scans = []
+    for engine in cluster.engines.values():
+        monkeypatch.setattr(engine, "scan", lambda *given, scan=engine.scan: scans.append(given) or scan(*given))
+    assert sizes(cluster, limit=200) == [(name, 1) for name in names]
+    assert len(scans) < 1.5 * len(names)
+
+
+def test_small_buckets_share_the_work_of_a_turn(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(bucket_census, "CHUNK_RECORDS", 32)
+    cluster = MembershipCluster(1, partitions=1)
+    for number in range(300):
+        assert isinstance(cluster.put(1, b"k%d" % number, b"v", bucket=b"p%d" % (number % 10)), PutResult)
+    counts = calls_per_turn(cluster, monkeypatch, bucket_census.__name__, "_look_at")
+    assert sizes(cluster, limit=10) == [(b"p%d" % number, 30) for number in range(10)]
+    assert max(counts) < 64

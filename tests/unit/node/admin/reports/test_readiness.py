@@ -1,0 +1,134 @@
+"""Whether clients should use a node: no, while it cannot serve or lacks writes; but never no on all nodes at once."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.base.read_only import Cause
+from quorate.dynamo.requests import PutResult
+from quorate.node.admin.reports.readiness import PATIENCE_MS
+from tests.unit.bootstrap_cluster import KEYS, come_back_empty, filled, stocked, until_filled
+from tests.unit.small_cluster import SmallCluster
+
+
+def ready(cluster: SmallCluster) -> list[int]:
+    return [number for number, node in cluster.nodes.items() if cluster.ports[number].alive and not node.lacking()]
+
+
+def settle(cluster: SmallCluster) -> None:
+    """Let members connect, or be given up, and talk with each other."""
+    cluster.world.run(int(PATIENCE_MS) + 3_000)
+
+
+def test_all_members_of_a_healthy_cluster_are_ready() -> None:
+    assert ready(SmallCluster()) == [1, 2, 3]
+    assert ready(SmallCluster(size=1)) == [1]
+
+
+@pytest.mark.parametrize("size", [3, 5])
+def test_the_loss_of_a_node_leaves_the_others_ready(size: int) -> None:
+    cluster = SmallCluster(size=size)
+    cluster.kill(size)
+    others = list(range(1, size))
+    assert ready(cluster) == others
+    settle(cluster)
+    assert ready(cluster) == others
+
+
+def test_the_others_can_be_restarted_while_a_node_is_down() -> None:
+    cluster = SmallCluster()
+    cluster.kill(3)
+    cluster.kill(2)
+    cluster.come_back(2)
+    assert "waits a moment for n3" in cluster.nodes[2].lacking()
+    settle(cluster)
+    assert ready(cluster) == [1, 2]
+
+
+def test_a_restarted_node_is_ready_when_it_has_what_it_missed() -> None:
+    cluster = SmallCluster()
+    cluster.kill(3)
+    for key in KEYS:
+        assert isinstance(cluster.put(1, key, b"v"), PutResult)
+    cluster.join(3)
+    seen = []
+    while cluster.nodes[3].lacking():
+        seen.append(cluster.nodes[3].lacking())
+        assert ready(cluster) == [1, 2]
+        cluster.world.run(1)
+        assert len(seen) < 10_000, "the hints are delivered in the end"
+    assert "n1 still delivers writes that this node has missed" in seen
+    assert cluster.hints() == {}
+    assert ready(cluster) == [1, 2, 3]
+
+
+def test_a_node_that_is_cut_off_is_not_ready() -> None:
+    cluster = SmallCluster()
+    cluster.cut(1, 2)
+    assert ready(cluster) == [1, 2, 3], "each of them still reaches a second replica"
+    cluster.cut(1, 3)
+    assert ready(cluster) == [2, 3]
+    assert "Not connected: n2, n3" in cluster.nodes[1].lacking()
+    cluster.heal()
+    settle(cluster)
+    assert ready(cluster) == [1, 2, 3]
+
+
+def test_half_of_a_cluster_serves_the_partitions_that_it_can() -> None:
+    cluster = SmallCluster(size=6)
+    for one in (1, 2, 3):
+        for other in (4, 5, 6):
+            cluster.cut(one, other)
+    assert ready(cluster) == [1, 2, 3, 4, 5, 6]
+
+
+def test_suspicions_do_not_count() -> None:
+    """In an overloaded cluster everybody suspects everybody."""
+    cluster = SmallCluster()
+    for number, node in cluster.nodes.items():
+        node.peers.detector.suspects.update(dict.fromkeys(set(cluster.nodes) - {number}, True))
+    assert ready(cluster) == [1, 2, 3]
+
+
+def test_a_node_with_an_empty_disk_is_ready_when_it_is_filled() -> None:
+    cluster = stocked()
+    come_back_empty(cluster, 2)
+    assert not filled(cluster, 2)
+    cluster.world.run(10)
+    assert "partitions are being filled" in cluster.nodes[2].lacking()
+    assert ready(cluster) == [1, 3]
+    until_filled(cluster, 2)
+    settle(cluster)
+    assert ready(cluster) == [1, 2, 3]
+
+
+def test_nodes_that_all_lack_something_are_all_ready() -> None:
+    """After a power failure, say: no node is better than another, and the cluster has to serve."""
+    cluster = SmallCluster()
+    assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
+    for node in cluster.nodes.values():
+        node.anti_entropy.stop()
+        node.bootstrap.begin()
+    settle(cluster)
+    assert not any(filled(cluster, number) for number in cluster.nodes)
+    assert ready(cluster) == [1, 2, 3]
+    cluster.nodes[1].bootstrap.give_up()
+    cluster.nodes[2].bootstrap.give_up()
+    settle(cluster)
+    assert ready(cluster) == [1, 2]
+
+
+def test_a_failed_disk_counts_and_a_full_one_does_not() -> None:
+    cluster = SmallCluster()
+    for number in cluster.nodes:
+        cluster.nodes[number].read_only_mode.enter(Cause.DISK_FULL, "the disk is full")
+    assert ready(cluster) == [1, 2, 3]
+    cluster.nodes[1].read_only_mode.enter(Cause.DISK_FAILED, "no such device")
+    assert cluster.nodes[1].lacking() == "this node is in read-only mode: no such device"
+
+
+def test_a_node_that_may_be_an_old_copy_waits_to_be_confirmed() -> None:
+    cluster = SmallCluster()
+    cluster.wipe(1)
+    cluster.boot(1)
+    assert cluster.nodes[1].lacking() == cluster.nodes[1].rings.why_not_serving

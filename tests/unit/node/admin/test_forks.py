@@ -1,0 +1,75 @@
+"""Forks of the ring: what is kept of both sides."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
+from quorate.metadata.contents import PAST_MAX, following, leaves_out, of_value, to_value
+from quorate.metadata.paxos.protocol import RingValue
+from quorate.node.admin.forks import lost_settings
+from tests.unit.small_cluster import SmallCluster, founding
+
+
+def table(*changes: tuple[bytes, dict[str, str]]) -> BucketTable:
+    made = BucketTable()
+    for bucket, change in changes:
+        made = made.changed(bucket, change)
+    return made
+
+
+def test_what_only_the_other_ring_sets_is_applied_again(caplog: pytest.LogCaptureFixture) -> None:
+    present = table((b"a", {"ttl": "5"}), (b"b", {"conflicts": "lww"}))
+    other = table((b"a", {"ttl": "5", "strict": "true"}), (b"c", {"n": "2"}), (DEFAULTS, {"durability": "fsync"}))
+    assert lost_settings(present, other) == {
+        DEFAULTS: {"durability": "fsync"},
+        b"a": {"strict": "true"},
+        b"c": {"n": "2"},
+    }
+    assert not caplog.records
+
+
+def test_of_two_decisions_that_contradict_each_other_one_stays_and_both_are_reported(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    assert lost_settings(table((b"a", {"ttl": "5"})), table((b"a", {"ttl": "9"}))) == {}
+    assert "ttl=5 of bucket 'a' stays; the other decision was ttl=9" in caplog.text
+
+
+def ring_after(base: RingValue, bucket: bytes) -> RingValue:
+    metadata = of_value(base)
+    ring = replace(metadata.ring, version=metadata.ring.version + 1)
+    return following(base, replace(metadata, ring=ring, buckets=table((bucket, {"ttl": "5"}))), base.forced)
+
+
+def test_a_ring_names_those_before_it() -> None:
+    first = founding(SmallCluster().ring, None)
+    second = ring_after(first, b"a")
+    third, other = ring_after(second, b"b"), ring_after(first, b"c")
+
+    def left_out(ring: RingValue, older: RingValue) -> bool:
+        return leaves_out(of_value(ring).past, ring, older)
+
+    assert left_out(third, other)
+    assert not any(left_out(third, older) for older in (first, second, third))
+    assert not left_out(other, third), "an older ring says nothing of newer ones"
+    by_earlier_release = to_value(replace(of_value(third), past=[]), 0)
+    assert not left_out(by_earlier_release, other), "it names none"
+    assert not left_out(replace(third, forced=1), other), "who forces a ring gives up what others have decided"
+
+
+def test_a_past_is_bounded() -> None:
+    ring = founding(SmallCluster().ring, None)
+    rings = [ring := ring_after(ring, b"a") for _ in range(PAST_MAX + 2)]
+    assert of_value(ring).past == [older.id.digest for older in rings[-PAST_MAX - 1 : -1]]
+
+
+def test_forks_with_different_voters_are_left_to_operators(caplog: pytest.LogCaptureFixture) -> None:
+    """Two halves of a cluster were forced, and each would go on deciding for itself."""
+    cluster = SmallCluster()
+    node = cluster.nodes[1]
+    node.rings.learn(SmallCluster(2).founding)
+    cluster.world.run(5_000)
+    assert "Conflicting forced rings at version 1. Run `quorate force` again" in caplog.text
+    assert node.ring().version == 1

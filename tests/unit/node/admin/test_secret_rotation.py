@@ -1,0 +1,137 @@
+"""Rotating the cluster's secrets: the two decisions, the nodes that they wait for, and those that get no new secret."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.base.failure import Failure
+from quorate.cli.inspection.problems import problems_of
+from quorate.interface.store import Admin, MembershipChange, RotationStep
+from quorate.metadata.contents import of_value
+from quorate.metadata.paxos.protocol import Announcement, RingAsk
+from quorate.metadata.secrets import ClusterSecret, id_of_key
+from tests.unit.membership_cluster import MembershipCluster, ask, candidacy
+from tests.unit.small_cluster import SECRET
+
+
+def take(cluster: MembershipCluster, step: RotationStep, node: int = 1) -> Admin | Failure:
+    result: Admin | Failure = cluster.call(lambda reply: cluster.nodes[node].rotate_secret(step, reply))
+    return result
+
+
+def document(result: Admin | Failure) -> dict[str, Any]:
+    assert isinstance(result, Admin), result
+    return result.document
+
+
+def secrets_of(cluster: MembershipCluster, number: int) -> list[ClusterSecret]:
+    return cluster.nodes[number].view.metadata.secrets
+
+
+def test_all_accept_both_before_the_old_one_is_dropped() -> None:
+    cluster = MembershipCluster()
+    assert document(take(cluster, "status")) == {"ring_version": 1, "rotating": False}
+    begun = document(take(cluster, "begin"))
+    assert begun["rotating"] and begun["missing"] in ([], ["n2", "n3"])
+    cluster.world.run(50)
+    (old, new), *others = [secrets_of(cluster, number) for number in (1, 2, 3)]
+    assert old == SECRET and new != SECRET and others == [[old, new]] * 2
+    assert document(take(cluster, "finish", node=2)) == {"ring_version": 3, "rotating": False}
+    cluster.world.run(50)
+    assert [secrets_of(cluster, number) for number in (1, 2, 3)] == [[new]] * 3
+
+
+def test_the_status_of_the_cluster_shows_an_unfinished_change() -> None:
+    cluster = MembershipCluster()
+    shown = []
+    for step in ("status", "begin", "finish"):
+        take(cluster, step)  # type: ignore[arg-type]
+        cluster.world.run(50)
+        status = cluster.call(cluster.nodes[2].status).document
+        shown.append([line for line in problems_of(status) if "`quorate secret rotate`" in line])
+    assert [len(lines) for lines in shown] == [0, 1, 0]
+
+
+def test_each_step_may_be_repeated() -> None:
+    cluster = MembershipCluster()
+    for step in ("finish", "begin", "begin", "finish", "finish"):
+        result = take(cluster, step)  # type: ignore[arg-type]
+        cluster.world.run(50)
+        document(result)
+    assert cluster.ring_now().version == 3
+
+
+def test_a_member_that_is_down_is_waited_for() -> None:
+    cluster = MembershipCluster()
+    cluster.kill(3)
+    take(cluster, "begin")
+    cluster.world.run(50)
+    assert document(take(cluster, "status"))["missing"] == ["n3"]
+    refused = take(cluster, "finish")
+    assert isinstance(refused, Failure) and refused.kind == "caller" and "still needed by n3" in refused.message
+    cluster.come_back(3)
+    cluster.world.run(50)
+    assert not document(take(cluster, "finish"))["rotating"]
+
+
+def test_an_operator_may_leave_a_member_behind() -> None:
+    cluster = MembershipCluster()
+    cluster.kill(3)
+    take(cluster, "begin")
+    cluster.world.run(50)
+    assert not document(take(cluster, "finish now"))["rotating"]
+
+
+def test_without_a_majority_nothing_changes() -> None:
+    cluster = MembershipCluster()
+    cluster.kill(2)
+    cluster.kill(3)
+    refused = take(cluster, "begin")
+    assert isinstance(refused, Failure) and refused.kind == "unavailable"
+    assert secrets_of(cluster, 1) == [SECRET]
+
+
+def test_who_has_left_gets_no_new_secrets() -> None:
+    """It may stay connected for a while, to hand over what it has, and asks for newer rings then."""
+    cluster = MembershipCluster(4)
+    cluster.begin(1, MembershipChange("leave", "n4"))
+    cluster.run_until(lambda: 4 not in cluster.nodes[1].view.names, "it has left")
+    take(cluster, "begin")
+    cluster.world.run(50)
+    cluster.sent.clear()
+    cluster.nodes[1].on_message(4, RingAsk(0, 1), 0.0)
+    (answer,) = [message for sender, to, message in cluster.sent if (sender, to) == (1, 4)]
+    assert isinstance(answer, Announcement) and of_value(answer.ring).secrets == [SECRET]
+    assert cluster.linked(1, 4)
+    assert not document(take(cluster, "finish now"))["rotating"]
+    cluster.run_until(lambda: not cluster.linked(1, 4), "it would be sent the new secret as well", 100)
+
+
+@pytest.mark.parametrize("key", ["", "a guess"])
+def test_only_a_member_that_proves_its_id_is_sent_them(key: str) -> None:
+    cluster = MembershipCluster()
+    for index in (2, 7):
+        assert of_value(ask(cluster, candidacy(index, key=key)).ring).secrets == []
+
+
+def test_a_node_that_was_joined_is_sent_them() -> None:
+    cluster = MembershipCluster()
+    newcomer = cluster.wait_to_join(4, id=id_of_key("its key"))
+    cluster.begin(1, MembershipChange("join", newcomer.name))
+    cluster.run_until(lambda: 4 in cluster.nodes[1].view.names, "it is a member")
+    found = of_value(ask(cluster, candidacy(4, id=newcomer.id, key="its key")).ring)
+    assert found.secrets == [SECRET]
+
+
+def test_who_has_left_is_disconnected_by_a_node_that_missed_the_beginning() -> None:
+    """The node learns of the whole rotation at once, and never sees a ring with both pairs."""
+    cluster = MembershipCluster(5)
+    cluster.begin(1, MembershipChange("leave", "n5"))
+    cluster.run_until(lambda: all(5 not in cluster.nodes[n].view.names for n in (1, 2, 3, 4)), "it has left")
+    service = cluster.nodes[1].ring_service
+    service._secrets = [SECRET.derived("before")]
+    assert cluster.linked(1, 5)
+    service._follow_members()
+    cluster.run_until(lambda: not cluster.linked(1, 5), "it would be sent the new secret", 100)

@@ -1,0 +1,200 @@
+"""Commands that build on a key's value or lifetime race with other commands, with and without a partition."""
+
+from __future__ import annotations
+
+from itertools import product
+
+import pytest
+
+from quorate.data import entries
+from quorate.data.database import Database
+from quorate.data.session import Session as DataSession
+from quorate.values.elements.changes import DELETE, EXCHANGE, KEEP, PATCH, Change, are_possible, patch
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.redis_cluster import TaggedCluster, apart, on_numbered_key, race
+
+CREATIONS = ["SET @ 1", "SET @ 1 EX 500", "KV.PUT @ 1 TTL 500", "INCR @", "INCR @; EXPIRE @ 500", "SET @ 0; INCR @"]
+EDITS = {
+    "APPEND @ 2": b"12",
+    "SETRANGE @ 1 3": b"13",
+    "SET @ 4 KEEPTTL": b"4",
+    "SET @ 5 KEEPTTL GET; APPEND @ 6": b"56",
+}
+CHANGES = {"EXPIRE @ 100": 100, "EXPIRE @ 900": 900, "EXPIRE @ 900; GETEX @ EX 200": 200, "PERSIST @": -1}
+
+
+def state(cluster: TaggedCluster, number: int) -> tuple[bytes | None, int]:
+    """The value, and its lifetime rounded to 100 s."""
+    value, ttl_s = [cluster.call(cluster.second, on_numbered_key(number, read)) for read in ("GET @", "TTL @")]
+    return value, round(ttl_s, -2) if ttl_s > 0 else ttl_s
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww ttl=300"])
+def test_an_edit_and_a_change_of_the_lifetime_both_survive_a_partition(properties: str) -> None:
+    cluster = TaggedCluster(properties)
+    cases = list(product(CREATIONS, CHANGES, EDITS))[:: 1 if "lww" in properties else 3]
+    apart(cluster, cases)
+    found = {case: state(cluster, number) for number, case in enumerate(cases)}
+    assert found == {case: (EDITS[case[2]], CHANGES[case[1]]) for case in cases}
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_lifetimes_after_longer_histories_on_both_sides(conflicts: str) -> None:
+    expected = {
+        ("SET @ a", "APPEND @ b; EXPIRE @ 100", "APPEND @ c"): (b"ac", 100),
+        ("HSET @ f 1", "EXPIRE @ 100", "SET @ b KEEPTTL"): (b"b", 100),
+        ("INCR @", "INCR @; EXPIRE @ 100", "SET @ 10 KEEPTTL"): (b"11", 100),
+        ("INCR @", "EXPIRE @ 100", "SET @ 10 KEEPTTL; EXPIRE @ 200"): (b"10", 200),
+        ("SET @ a", "EXPIRE @ 100", "SET @ b; APPEND @ c"): (b"bc", -1),
+        ("SET @ a", "EXPIRE @ 100", "DEL @; APPEND @ c"): (b"c", -1),
+        # The edits come after the end of a lifetime.
+        ("SET @ a", "EXPIRE @ 1", "APPEND @ b"): (b"ab", -1),
+        ("SET @ a EX 2", "EXPIRE @ 100", "SET @ b KEEPTTL"): (b"b", 100),
+        ("INCR @; EXPIRE @ 2", "EXPIRE @ 100", "SET @ b KEEPTTL"): (b"b", 100),
+        ("SET @ a EX 100", "GET @", "PEXPIRE @ 5; wait 10; APPEND @ b"): (b"b", -1),
+    }
+    cluster = TaggedCluster(f"conflicts={conflicts}")
+    apart(cluster, list(expected), wait_ms=2_500)
+    assert {case: state(cluster, number) for number, case in enumerate(expected)} == expected
+
+
+def test_an_append_after_the_expiry_spares_a_value_that_was_prolonged_elsewhere() -> None:
+    cluster = TaggedCluster()
+    late = "APPEND @ b; APPEND @ c; EXPIRE @ 100"
+    apart(cluster, [("SET @ a EX 2", "PERSIST @", late), ("APPEND @ a; EXPIRE @ 2; APPEND @ a", "GET @", late)], 2_500)
+    shown = [
+        [row[0] for row in cluster.call(cluster.second, on_numbered_key(number, "KV.GET @"))[1]] for number in (0, 1)
+    ]
+    assert shown == [[b"a", b"bc"], [b"bc"]]
+
+
+def test_a_saved_entry_gets_a_concurrent_change_of_its_lifetime() -> None:
+    cluster = TaggedCluster()
+    node, ports = cluster.nodes[cluster.first], cluster.ports[cluster.first]
+    cluster.call(cluster.first, "SET b:{k} a EX 500")
+    seen = cluster.get(cluster.first, b"{k}").context
+    cluster.part(cluster.first, cluster.fallback)
+    session = DataSession(Database(node, ports, ports, lambda: 0.5))
+    saving = entries.save_string(session, (b"b", b"{k}"), b"b", "text/csv", seen)
+    assert MembershipCluster.call(cluster, lambda reply: session.run(saving, reply)) is True
+    assert cluster.call(cluster.first, "TTL b:{k}") == 500
+    cluster.on_both_sides("PERSIST b:{k}", "GET b:{k}")
+    assert [cluster.call(cluster.second, read) for read in ("GET b:{k}", "TTL b:{k}")] == [b"b", -1]
+
+
+@pytest.mark.extended
+def test_edits_and_lifetimes_race_on_a_healthy_cluster() -> None:
+    cluster = TaggedCluster()
+    for number, (creation, delay_ms) in enumerate(product(CREATIONS[1::2], range(7))):
+        cluster.call(cluster.first, on_numbered_key(number, creation))
+        appends = [(3, node, on_numbered_key(number, f"APPEND @ {letter}")) for node, letter in enumerate("abcd", 1)]
+        *lengths, changed = race(cluster, *appends, (delay_ms, cluster.second, on_numbered_key(number, "EXPIRE @ 100")))
+        value = b"1" + bytes([letter for _, letter in sorted(zip(lengths, b"abcd", strict=True))])
+        assert (sorted(lengths), changed, state(cluster, number)) == ([2, 3, 4, 5], 1, (value, 100))
+        assert len(cluster.call(cluster.first, on_numbered_key(number, "KV.GET @"))[1]) == 1
+
+
+def test_pops_and_appends_keep_their_coordinator_while_it_seems_slow_to_one_node() -> None:
+    cluster = TaggedCluster()
+    cluster.call(cluster.first, "SADD b:{k} a")
+    for line, replies in (("SPOP b:{k}", {b"a", None}), ("APPEND b:{k} a", {1, 2})):
+        cluster.nodes[cluster.second].coordinator.peers.detector.slow[cluster.first] = 1
+        assert set(race(cluster, (0, cluster.first, line), (0, cluster.second, line))) == replies
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("stop_ms", range(10, 14))
+def test_no_append_is_lost_while_its_coordinator_stops_in_order(stop_ms: int) -> None:
+    cluster = TaggedCluster("conflicts=lww")
+    first, others = cluster.first, [node for node in cluster.nodes if node != cluster.first]
+
+    def stop() -> None:
+        cluster.nodes[first].announce_stop(lambda _: cluster.world.at(2, lambda: cluster.kill(first)))
+
+    cluster.world.at(stop_ms, stop)
+    lengths = race(cluster, *[(at_ms, others[at_ms % 3], "APPEND b:{k} a") for at_ms in range(30)])
+    assert not cluster.ports[first].alive and sorted(lengths) == list(range(1, 31))
+    assert cluster.call(cluster.second, "STRLEN b:{k}") == 30
+
+
+@pytest.mark.extended
+def test_pops_and_removals_of_ranges_race_on_a_healthy_cluster() -> None:
+    cluster = TaggedCluster()
+    cluster.call(cluster.first, "SADD b:{k} a b c")
+    popped = race(cluster, *[(0, node, "SPOP b:{k}") for node in cluster.nodes])
+    assert sorted(popped, key=repr) == [None, b"a", b"b", b"c"]
+    for delay_ms in range(6):
+        cluster.call(cluster.first, "DEL b:{k}; ZADD b:{k} 1 a")
+        pop, _ = race(cluster, (2, cluster.second, "ZPOPMIN b:{k}"), (delay_ms, cluster.first, "ZINCRBY b:{k} 10 a"))
+        assert int(pop[1]) + int(cluster.call(cluster.first, "ZSCORE b:{k} a") or 0) == 11
+        for removal in ("ZREMRANGEBYSCORE b:{k} 0 (5", "ZREMRANGEBYRANK b:{k} 0 0"):
+            cluster.call(cluster.first, "DEL b:{k}; ZADD b:{k} 1 a 5 b")
+            race(cluster, (2, cluster.second, removal), (delay_ms, cluster.first, "ZADD b:{k} 9 a"))
+            assert cluster.call(cluster.first, "ZSCORE b:{k} a") == b"9"
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize(("creation", "other"), [("SET b:{k} 1", "APPEND b:{k} 2"), ("INCR b:{k}", "EXPIRE b:{k} 100")])
+def test_a_move_neither_repeats_a_value_nor_misses_a_lifetime(creation: str, other: str) -> None:
+    cluster = TaggedCluster()
+    for delay_ms in range(0, 20, 2):
+        cluster.call(cluster.first, creation)
+        _, reply = race(cluster, (0, cluster.second, "RENAME b:{k} b:{k}to"), (delay_ms, cluster.first, other))
+        values = cluster.call(cluster.first, "MGET b:{k}to b:{k}")
+        if "APPEND" in other:
+            assert values == ([b"12", None] if reply == 2 else [b"1", b"2"])
+        else:
+            assert (cluster.call(cluster.first, "TTL b:{k}to") > 0) == bool(reply)
+
+
+def test_an_edit_is_refused_if_the_old_value_cannot_be_read() -> None:
+    cluster = TaggedCluster()
+    cluster.call(cluster.first, "SET b:{k} a EX 500")
+    cluster.part(cluster.first)
+    for edit in ("APPEND b:{k} b", "SET b:{k} b KEEPTTL"):
+        assert isinstance(cluster.call(cluster.first, edit), Exception)
+    cluster.heal()
+    assert cluster.call(cluster.second, "wait 3000; GET b:{k}") == b"a"
+
+
+def test_a_peer_cannot_forward_a_malformed_edit() -> None:
+    put = Change(EXCHANGE, b"", b"v")
+    assert all(map(are_possible, [patch(-1, b"v", 10), (put, KEEP), (*DELETE, put, KEEP)]))
+    wrong = [
+        (KEEP,),
+        (*DELETE, KEEP),
+        (KEEP, put),
+        patch(0, b"v", 10)[:1],
+        patch(-2, b"v", 10),
+        patch(0, b"v", 1 << 40),
+    ]
+    assert not any(map(are_possible, [*wrong, (Change(PATCH, b"c", b"v"), KEEP)]))
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("change", ["PERSIST @", "TTL @"])
+def test_a_take_after_the_expiry_spares_a_value_that_was_prolonged_elsewhere(conflicts: str, change: str) -> None:
+    counter, members = "INCRBY @ 50; EXPIRE @ 2", " ".join(map(str, range(2_000)))
+    expected = {
+        ("SET @ a EX 2", "GETDEL @", "GET @"): b"a",
+        (counter, "GETDEL @", "GET @"): b"50",
+        (counter, "INCR @; GETDEL @", "GET @"): b"50",
+        (counter, "INCR @; RENAME @ @x", "GET @"): b"50",
+        (counter, "INCR @; GETDEL @; INCRBY @ 7; GETDEL @; GETDEL @", "GET @"): b"50",
+        (f"SET @ 100; {counter}", "INCR @; GETDEL @", "GET @"): b"150",
+        (f"SET @ 100; {counter}", "INCR @; RENAME @ @x", "GET @"): b"150",
+        ("HSET @ f v; EXPIRE @ 2", "GETDEL @", "HGET @ f"): b"v",
+        (f"SADD @ {members}; EXPIRE @ 2", "INCR @; GETDEL @", "SCARD @"): 2_000,
+    }
+    cluster = TaggedCluster(f"conflicts={conflicts}")
+    apart(cluster, [(creation, change, take) for creation, take, _ in expected], wait_ms=2_500)
+    found = {
+        case: cluster.call(cluster.second, on_numbered_key(number, case[2])) for number, case in enumerate(expected)
+    }
+    assert list(found.values()) == list(expected.values()) if change == "PERSIST @" else not any(found.values())

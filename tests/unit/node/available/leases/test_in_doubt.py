@@ -1,0 +1,416 @@
+"""A pop or GETDEL in an always-writable bucket that gets no answer still hands its data to exactly one client."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from quorate.base.limits import TAKE_IN_DOUBT_MS_MAX
+from quorate.base.ports import Space
+from quorate.dynamo.quorum.batch_messages import WriteBatch
+from quorate.dynamo.quorum.messages import ForwardReply, HintedWrite, ReadReply, Write
+from quorate.dynamo.versions.record import decode_record
+from quorate.node.available.leases.messages import CompletionsWrite, LeaseReply, TakePrepareReply
+from quorate.node.common.parts.messages import FarWrite
+from quorate.replica import completion_store
+from quorate.values.crdt.messages import PartialWrite
+from quorate.values.crdt.takes import COMPLETIONS_KEPT_MS
+from quorate.values.elements.changes import REMOVE_SEEN
+from quorate.values.expiry.key_epochs import holds_values
+from quorate.values.requests import ForwardPut
+from quorate_testing.sim.mutants.registry import planted
+from tests.planted_bugs import caught
+from tests.unit.redis_cluster import (
+    AP,
+    EU,
+    US,
+    Regions,
+    TaggedCluster,
+    disagree,
+    drop,
+    flat,
+    hold_back,
+    on_key,
+    reply_of,
+    send,
+)
+from tests.unit.takes import TAKES, change_after_each_prepare, faults_of, left_in_doubt, taken_in, work_through_faults
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
+@pytest.mark.parametrize("origin", ["first", "fallback"])
+def test_whenever_a_fault_begins_the_outcome_is_known(creation: str, take: str, wanted: list[bytes], origin: str):
+    cluster = TaggedCluster()
+    node = getattr(cluster, origin)
+    for name, (begin, end) in faults_of(cluster, node).items():
+        for delay_ms in range(24):
+            cluster.call(node, on_key(f"DEL @; {creation}; wait 10; PING"))
+            client = send(cluster, node, on_key(take))
+            cluster.world.run(delay_ms)
+            if replies := client.replies():
+                break
+            begin()
+            cluster.world.run(1_100)
+            end()
+            reply = reply_of(cluster, client)
+            stays = cluster.call(node, on_key("wait 1500; EXISTS @"))
+            is_refused = str(reply).startswith("UNAVAILABLE")
+            assert stays == is_refused and (is_refused or flat(reply) == wanted), (name, delay_ms, reply)
+        assert replies, "the faults have met every step"
+    assert cluster.counter("takes_in_doubt")
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize(
+    ("creation", "take", "meanwhile", "wanted"),
+    [
+        ("SADD @ job", "SPOP @", "PING", [b"job"]),
+        ("SADD @ job", "SPOP @", "SPOP @", []),
+        ("SADD @ job", "SPOP @", "SREM @ job", []),
+        ("SADD @ job", "SPOP @", "SMOVE @ @to job", []),
+        ("SADD @ job", "SPOP @", "RENAME @ @to", []),
+        ("SADD @ job", "SPOP @", "SADD @ other; SMOVE @ @to other", [b"job"]),
+        ("SADD @ job", "SPOP @", "DEL @; SADD @ job; SPOP @", [b"job"]),
+        ("ZADD @ 1 a 2 b", "ZPOPMIN @", "ZPOPMAX @", [b"a", b"1"]),
+        ("ZADD @ 1 a 2 b", "ZPOPMIN @", "ZPOPMIN @", [b"b", b"2"]),
+        ("ZADD @ 1 a 2 b", "ZPOPMIN @ 2", "ZPOPMIN @", [b"b", b"2"]),
+        ("ZINCRBY @ 1 a", "ZPOPMIN @", "ZINCRBY @ 2 a; ZPOPMIN @", []),
+        ("SET @ job", "GETDEL @", "GETDEL @", []),
+        ("SET @ job", "GETDEL @", "RENAME @ @to", []),
+        ("SET @ job", "GETDEL @", "GETSET @ next", [b"next"]),
+        ("SET @ job", "GETDEL @", "APPEND @ s", [b"jobs"]),
+        ("SET @ job", "GETDEL @", "SET @ next; GETDEL @", [b"job"]),
+        ("INCRBY @ 5", "GETDEL @", "INCR @", [b"5"]),
+        ("SET @ 100; INCRBY @ 5", "GETDEL @", "INCR @; GETDEL @", []),
+        ("SET @ 100; INCRBY @ 5", "GETDEL @", "RENAME @ @to", []),
+    ],
+)
+def test_a_take_gets_what_no_other_client_has_got(conflicts, creation, take, meanwhile, wanted) -> None:
+    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster.call(cluster.first, on_key(f"{creation}; wait 10; PING"))
+    client = left_in_doubt(cluster, take)
+    assert not isinstance(cluster.call(cluster.second, on_key(meanwhile)), Exception)
+    cluster.heal()
+    assert flat(reply_of(cluster, client)) == wanted
+
+
+@pytest.mark.extended
+def test_two_regions_share_the_increments_of_a_counter() -> None:
+    cluster = Regions()
+    cluster.call(EU[0], on_key("SET @ 100; INCRBY @ 5; wait 500; PING"))
+    transmit = cluster.transmit
+
+    def keep_in_region(sender: int, target: int, message: Any) -> None:
+        if not (sender in US and target not in US and isinstance(message, (FarWrite, Write))):
+            transmit(sender, target, message)
+
+    cluster.transmit = keep_in_region
+    cluster.call(US[0], on_key("INCRBY @ 20"))
+    client = send(cluster, US[0], on_key("GETDEL @"))
+    cluster.world.run(190)
+    cluster.part(*US)
+    cluster.transmit = transmit
+    assert cluster.call(EU[0], on_key("wait 3000; INCR @; GETDEL @")) == b"106"
+    cluster.heal()
+    assert reply_of(cluster, client) == b"20" and cluster.counter("takes_in_doubt")
+    assert cluster.call(AP[0], on_key("wait 3000; GET @")) is None
+
+
+@pytest.mark.extended
+def test_a_long_pop_gets_the_members_that_another_has_left() -> None:
+    cluster, members = TaggedCluster(), sorted(b"m%d" % number for number in range(3_000))
+    cluster.call(cluster.first, on_key(f"SADD @ {b' '.join(members).decode()}; wait 100; PING"))
+    disagree(cluster)
+    let_go = hold_back(cluster, cluster.first, Write)
+    late = send(cluster, cluster.first, on_key("SPOP @ 1400"))
+    early = cluster.call(cluster.second, on_key("wait 300; SPOP @ 1400"))
+    let_go()
+    cluster.heal()
+    share = reply_of(cluster, late)
+    assert 0 < len(share) < len(early) == 1_400
+    assert sorted(early + share + cluster.call(cluster.first, on_key("wait 1000; SMEMBERS @"))) == members
+
+
+def test_a_value_that_keeps_changing_is_taken_as_it_was_prepared() -> None:
+    cluster = TaggedCluster()
+    notices = change_after_each_prepare(cluster, 100, lambda message: False)
+    assert cluster.call(cluster.second, on_key("GETDEL @")) == b"%d" % (len(notices) - 1)
+    assert cluster.call(cluster.first, on_key("GET @")) == b"%d" % len(notices)
+
+
+@pytest.mark.parametrize(("meanwhile", "wanted"), [("PING", b"job"), ("SPOP @", None)])
+def test_completion_records_survive_restarts(meanwhile: str, wanted: bytes | None) -> None:
+    cluster = TaggedCluster()
+    cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
+    client = left_in_doubt(cluster, "SPOP @")
+    cluster.call(cluster.second, on_key(meanwhile))
+    others = sorted(set(cluster.nodes) - {cluster.first})
+    for node in others:
+        cluster.kill(node)
+    cluster.come_back(*others)
+    cluster.heal()
+    assert reply_of(cluster, client) == wanted
+
+
+@pytest.mark.sources
+def test_a_take_that_ignores_completion_records_is_caught() -> None:
+    with caught("a-take-in-doubt-ignores-receipts"):
+        test_completion_records_survive_restarts("SPOP @", None)
+
+
+def test_replicas_that_restart_before_another_pop_still_ask_for_its_completion_record() -> None:
+    cluster = TaggedCluster()
+    cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
+    client = left_in_doubt(cluster, "SPOP @")
+    others = sorted(set(cluster.nodes) - {cluster.first})
+    for node in others:
+        cluster.kill(node)
+    cluster.come_back(*others)
+    assert cluster.call(cluster.second, on_key("wait 1000; SPOP @")) == b"job"
+    cluster.heal()
+    assert reply_of(cluster, client) is None
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(
+    ("creation", "take", "state"), [("SADD @ a", "SPOP @", "SCARD @"), ("ZADD @ 1 a", "ZPOPMIN @", "ZCARD @")]
+)
+@pytest.mark.parametrize("is_taken", [False, True])
+def test_the_element_of_a_client_that_has_left_goes_back_with_its_ttl(creation, take, state, is_taken) -> None:
+    cluster = TaggedCluster()
+    cluster.call(cluster.first, on_key(f"{creation}; EXPIRE @ 1000; wait 10; PING"))
+    client = left_in_doubt(cluster, take)
+    client.connection.connection_lost(None)
+    cluster.call(cluster.second, on_key(take if is_taken else "PING"))
+    cluster.heal()
+    cluster.run_until(lambda: not client.server.pops_in_flight, "the pop ends")
+    assert cluster.call(cluster.second, on_key(state)) == (not is_taken)
+    assert is_taken or 900 < cluster.call(cluster.second, on_key("TTL @")) < 1_000
+
+
+@pytest.mark.slow
+def test_without_a_majority_the_wait_ends_and_the_error_has_the_data() -> None:
+    cluster = TaggedCluster()
+    cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
+    client = left_in_doubt(cluster, "GETDEL @")
+    cluster.world.run(TAKE_IN_DOUBT_MS_MAX)
+    assert taken_in(client.replies()[0]) == [b"job"]
+
+
+@pytest.mark.sources
+def test_replicas_that_have_dropped_completion_records_do_not_let_data_repeat(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(completion_store, "COMPLETION_RANGES_MAX", 4)
+    cluster = TaggedCluster()
+    cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
+    client = left_in_doubt(cluster, "GETDEL @")
+    cluster.call(cluster.second, on_key("; ".join(["GETDEL @; SET @ next"] * 5)))
+    cluster.heal()
+    assert taken_in(reply_of(cluster, client)) == [b"job"]
+
+
+@pytest.mark.slow
+def test_completion_records_are_left_only_for_a_while_after_an_in_doubt_take() -> None:
+    cluster = TaggedCluster()
+
+    def leaves_completion_records() -> bool:
+        cluster.sent.clear()
+        cluster.call(cluster.second, on_key("SADD @ a b; SPOP @; SREM @ a b; SET @ v; APPEND @ w; RENAME @ @to"))
+        return any(isinstance(message, CompletionsWrite) for _, _, message in cluster.sent)
+
+    def stored() -> int:
+        return sum(len(list(one.scan(Space.META, b"receipts ", b"receipts!"))) for one in cluster.engines.values())
+
+    assert not leaves_completion_records()
+    cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
+    client = left_in_doubt(cluster, "GETDEL @")
+    cluster.heal()
+    assert reply_of(cluster, client) == b"job" and leaves_completion_records() and stored()
+    cluster.world.run(COMPLETIONS_KEPT_MS + 2_000)
+    assert not leaves_completion_records() and not stored()
+
+
+def test_a_lost_reply_does_not_lose_the_value() -> None:
+    cluster = TaggedCluster()
+    cluster.call(cluster.first, on_key("SET @ job"))
+    let_go = hold_back(cluster, cluster.first, ForwardReply)
+    client = send(cluster, cluster.second, on_key("GETDEL @"))
+    cluster.world.run(1_500)
+    let_go()
+    assert reply_of(cluster, client) == b"job"
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
+def test_data_that_only_its_coordinator_had_does_not_come_back_with_it(creation, take, wanted) -> None:
+    cluster = TaggedCluster("w=1")
+    end = drop(cluster, lambda sender, target, message: isinstance(message, (Write, WriteBatch)))
+    cluster.call(cluster.first, on_key(creation))
+    end()
+    for node in set(cluster.nodes) - {cluster.first, cluster.fallback}:
+        cluster.cut(cluster.fallback, node)
+
+    def is_dropped(sender: int, target: int, message: Any) -> bool:
+        if isinstance(message, TakePrepareReply):
+            cluster.world.at(0, lambda: (end(), cluster.kill(cluster.first), cluster.heal()))
+        return isinstance(message, TakePrepareReply) or (isinstance(message, Write) and not message.id)  # A repair.
+
+    end = drop(cluster, is_dropped)
+    assert flat(reply_of(cluster, send(cluster, cluster.fallback, on_key(take)))) == wanted
+    assert cluster.counter("takes_in_doubt")
+    cluster.come_back(cluster.first)
+    assert cluster.call(cluster.first, on_key("wait 3000; EXISTS @")) == 0
+
+
+def test_a_take_is_not_settled_by_replicas_that_have_yet_to_get_its_data() -> None:
+    cluster, late = TaggedCluster("w=1"), []
+    disagree(cluster)
+    end = drop(cluster, lambda *sent: isinstance(sent[2], (Write, HintedWrite, WriteBatch)) and not late.append(sent))
+    cluster.call(cluster.second, on_key("SET @ job"))
+    client = send(cluster, cluster.second, on_key("GETDEL @"))
+    cluster.world.run(900)
+    end()
+    revealing = (Write, HintedWrite, ReadReply, LeaseReply)
+    drop(cluster, lambda sender, _, message: sender == cluster.second and isinstance(message, revealing))
+    cluster.heal()
+    cluster.world.run(1_000)
+    type(cluster).transmit(cluster, *next(one for one in late if isinstance(one[2], Write)))
+    assert reply_of(cluster, client) == b"job" and cluster.counter("takes_in_doubt")
+    assert cluster.call(cluster.first, on_key("wait 10; GETDEL @")) is None
+
+
+def busy(cluster: TaggedCluster) -> Callable[[], None]:
+    """Requests for the key wait at `first`, and become one write when the result is called."""
+    let_go = hold_back(cluster, cluster.first, (Write, PartialWrite))
+    send(cluster, cluster.first, on_key("EXPIRE @ 1000"))
+    cluster.world.run(10)
+    return let_go
+
+
+@pytest.mark.parametrize(("rival", "wanted"), [("SPOP @", b"job"), ("SREM @ job", 1)])
+def test_a_write_that_goes_on_without_a_silent_origin_node_leaves_completion_records(
+    rival: str, wanted: object
+) -> None:
+    cluster = TaggedCluster()
+    cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
+    let_go, clients = busy(cluster), []
+    for node, line in ((cluster.fallback, "SPOP @"), (cluster.first, rival)):
+        clients.append(send(cluster, node, on_key(line)))
+        cluster.world.run(15)
+    let_go()
+
+    def is_dropped(sender: int, target: int, message: Any) -> bool:
+        if isinstance(message, TakePrepareReply):
+            cluster.cut(sender, target)
+        return isinstance(message, TakePrepareReply)
+
+    drop(cluster, is_dropped)
+    assert [reply_of(cluster, client) for client in clients] == [None, wanted] and cluster.counter("takes_in_doubt")
+
+
+@pytest.mark.parametrize(("edit", "wanted"), [("INCRBY @ 100", b"105"), ("APPEND @ 0", b"50")])
+def test_a_getdel_does_not_share_its_write_with_an_earlier_edit(edit: str, wanted: bytes) -> None:
+    """Its prepare would not name the edit, so the edit was lost or the value was handed out twice."""
+    cluster = TaggedCluster()
+    cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
+    disagree(cluster)
+    let_go = busy(cluster)
+    editor, origin_node = [send(cluster, cluster.first, on_key(line)) for line in (edit, "GETDEL @")]
+    cluster.world.run(10)
+    let_go()
+    late = []
+
+    def is_late(sender: int, target: int, message: Any) -> bool:
+        is_write = sender == cluster.first and isinstance(message, (Write, HintedWrite))
+        if is_write and not holds_values(decode_record(message.body)):
+            late.append((sender, target, message))
+            return True
+        return False
+
+    end = drop(cluster, is_late)
+    rival = cluster.call(cluster.second, on_key("wait 300; GETDEL @"))
+    end()
+    for sent in late:
+        cluster.transmit(*sent)
+    assert (rival, reply_of(cluster, origin_node)) == (wanted, None) and isinstance(reply_of(cluster, editor), int)
+
+
+def test_a_getdel_beside_a_late_removal_does_not_take_credit_for_its_value() -> None:
+    cluster = TaggedCluster()
+    cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
+    late = []
+
+    def is_dropped(sender: int, target: int, message: Any) -> bool:
+        if isinstance(message, TakePrepareReply):
+            cluster.cut(sender, target)
+            cluster.world.at(0, cluster.heal)
+        elif isinstance(message, ForwardPut) and message.request.changes[0].action == REMOVE_SEEN:
+            late.append((sender, target, message))
+        return isinstance(message, TakePrepareReply) or (sender, target, message) in late
+
+    end = drop(cluster, is_dropped)
+    client = send(cluster, cluster.fallback, on_key("GETDEL @"))
+    cluster.run_until(lambda: bool(late), "the removal leaves")
+    end()
+    cluster.muted.add(cluster.fallback)
+    cluster.world.run(1_100)
+    let_go = busy(cluster)
+    cluster.nodes[cluster.first].coordinator.put(late[0][2].request, lambda result: None, 1_000)
+    rival = send(cluster, cluster.first, on_key("GETDEL @"))
+    cluster.world.run(10)
+    let_go()
+    assert reply_of(cluster, rival) is None
+    cluster.muted.clear()
+    assert reply_of(cluster, client) == b"5"
+
+
+def test_a_node_that_stops_waits_for_a_getdel_in_doubt() -> None:
+    cluster = TaggedCluster()
+    cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
+    client = left_in_doubt(cluster, "GETDEL @")
+    assert client.server.pops_in_flight == 1
+    cluster.heal()
+    assert reply_of(cluster, client) == b"job" and client.server.pops_in_flight == 0
+
+
+def assert_each_job_once(cluster: TaggedCluster, seed: int) -> None:
+    jobs = [b"job%d" % number for number in range(900)]
+    take = ("ZPOPMIN @", "ZPOPMAX @ 3")[seed % 2]
+    cluster.call(1, on_key(f"ZADD @ {b' '.join(b'1 ' + job for job in jobs).decode()}; wait 1000; PING"))
+    replies = work_through_faults(cluster, seed, take)
+    assert not [one for one in replies if str(one).startswith("UNKNOWN")]
+    found = [part for part in flat([replies, cluster.call(1, on_key("ZRANGE @ 0 -1"))]) if part in jobs]
+    assert Counter(found) == Counter(jobs)
+
+
+SEEDS = range(4)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("layout", [TaggedCluster, Regions])
+def test_each_job_is_delivered_once_through_random_faults(layout: type[TaggedCluster], seed: int) -> None:
+    assert_each_job_once(layout(), seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("layout", [TaggedCluster, Regions])
+def test_each_increment_is_reset_once_through_random_faults(layout: type[TaggedCluster], seed: int) -> None:
+    cluster = layout()
+    replies = work_through_faults(cluster, seed, "GETDEL @")
+    drained = sum(int(one) for one in [*replies, cluster.call(1, on_key("GET @"))] if isinstance(one, bytes))
+    done, unknown = sum(isinstance(one, int) for one in replies), sum("UNKNOWN" in str(one) for one in replies)
+    assert not any(map(taken_in, replies)) and 7 * done <= drained <= 7 * (done + unknown)
+
+
+@pytest.mark.slow
+@pytest.mark.sources
+def test_the_faults_show_a_missing_completion_record() -> None:
+    with planted("a-take-in-doubt-ignores-receipts"), pytest.raises(AssertionError, match="Counter"):
+        for seed in range(40):  # It ends at the first that shows the bug.
+            assert_each_job_once(TaggedCluster(), seed)

@@ -1,0 +1,168 @@
+"""A take stays in doubt while members or disks change."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import pytest
+
+from quorate.interface.store import Admin, MembershipChange
+from quorate.node.available.leases.messages import CompletionsAsk, CompletionsWrite, TakePrepareReply
+from tests.unit.redis_cluster import TaggedCluster, drop, on_key, reply_of, send
+from tests.unit.resp_session import Session
+from tests.unit.takes import left_in_doubt, taken_in
+
+
+def cut_off_with_prepare(cluster: TaggedCluster) -> Session:
+    """`fallback` has the prepare of a GETDEL, and reaches nobody. The value is still in the key."""
+    cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
+
+    def is_dropped(sender: int, target: int, message: Any) -> bool:
+        if isinstance(message, TakePrepareReply):
+            cluster.world.at(0, partial(isolate, cluster, sender))
+        return isinstance(message, TakePrepareReply)
+
+    end = drop(cluster, is_dropped)
+    client = send(cluster, cluster.fallback, on_key("GETDEL @"))
+    cluster.world.run(1_500)
+    end()
+    assert cluster.counter("takes_in_doubt") and not client.replies()
+    return client
+
+
+def isolate(cluster: TaggedCluster, node: int) -> None:
+    """Also from nodes that join later."""
+    for other in set(cluster.nodes) - {node}:
+        cluster.cut(node, other)
+    cluster.cut_links |= {pair for other in range(5, 13) for pair in ((node, other), (other, node))}
+
+
+def replicas(cluster: TaggedCluster) -> tuple[int, ...]:
+    node = cluster.nodes[cluster.first]
+    return node.coordinator.place(node.view.bucket(b"b"), b"b", b"{k}")[1].read_replicas
+
+
+def change(cluster: TaggedCluster, wanted: MembershipChange) -> None:
+    """Carry out a plan without `fallback`."""
+    node = cluster.nodes[cluster.first]
+    plan = cluster._call(partial(node.plan, wanted)).document
+    result = cluster._call(partial(node.commit, wanted, plan["id"]))
+    assert isinstance(result, Admin), result
+    others = set(cluster.running()) - {cluster.fallback}
+    cluster.run_until(lambda: all(cluster.stage(one) is None for one in others), "the plan ends")
+
+
+def join(cluster: TaggedCluster, *numbers: int, weight: int = 1) -> None:
+    for number in numbers:
+        cluster.wait_to_join(number, weight=weight)
+    change(cluster, MembershipChange("join", region=""))
+
+
+def leave(cluster: TaggedCluster, number: int) -> None:
+    change(cluster, MembershipChange("leave", node=f"n{number}"))
+
+
+def replace_second(cluster: TaggedCluster) -> None:
+    cluster.wait_to_join(5)
+    change(cluster, MembershipChange("replace", node=f"n{cluster.second}", by="n5"))
+
+
+def join_many(cluster: TaggedCluster) -> None:
+    join(cluster, *range(5, 9), weight=4)
+    assert len([one for one in replicas(cluster) if one >= 5]) >= 2
+
+
+def restart(cluster: TaggedCluster, *nodes: int) -> None:
+    for node in nodes:
+        cluster.kill(node)
+    cluster.come_back(*nodes)
+    cluster.world.run(1_000)
+
+
+def restart_replicas(cluster: TaggedCluster) -> None:
+    restart(cluster, *replicas(cluster))
+
+
+def change_settings(cluster: TaggedCluster) -> None:
+    for ttl_s in range(1_000, 1_008):
+        assert not isinstance(cluster.call(cluster.first, f"KV.BUCKET other ttl={ttl_s}"), Exception)
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("rival", ["before", "after", None])
+@pytest.mark.parametrize("event", [replace_second, join_many, restart_replicas, change_settings])
+def test_one_client_gets_the_value(event: Callable[[TaggedCluster], None], rival: str | None) -> None:
+    cluster = TaggedCluster()
+    client = cut_off_with_prepare(cluster)
+    assert rival != "before" or cluster.call(cluster.first, on_key("GETDEL @")) == b"job"
+    event(cluster)
+    assert rival != "after" or cluster.call(cluster.first, on_key("GETDEL @")) == b"job"
+    cluster.heal()
+    assert reply_of(cluster, client) == (None if rival else b"job")
+    assert cluster.call(cluster.first, on_key("wait 1000; GET @")) is None
+
+
+@pytest.mark.extended
+def test_completion_records_are_found_on_the_replicas_of_a_ring_that_the_origin_node_has_missed() -> None:
+    cluster = TaggedCluster()
+    client, before = cut_off_with_prepare(cluster), replicas(cluster)
+    join(cluster, 5, 6, 7)
+    assert 5 in replicas(cluster)
+    witness = next(one for one in replicas(cluster) if one != 5)
+    end = drop(cluster, lambda _, target, message: isinstance(message, CompletionsWrite) and target not in (5, witness))
+    assert cluster.call(witness, on_key("GETDEL @")) == b"job"
+    end()
+    leave(cluster, 5)
+    assert replicas(cluster) == before
+    end = drop(cluster, lambda _, target, message: isinstance(message, CompletionsAsk) and target == witness)
+    cluster.heal()
+    cluster.world.run(5_000)
+    end()
+    assert (client.replies() or [reply_of(cluster, client)]) == [None]
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("is_told", [True, False])
+def test_a_replica_that_is_set_back_does_not_deny_a_completion_record(is_told: bool) -> None:
+    """Its machine cannot show that the copy is old. Either no peer can, or one does so before another restart."""
+    cluster = TaggedCluster()
+    client, (witness, restored, third) = cut_off_with_prepare(cluster), replicas(cluster)
+    cluster.nodes[restored].stop()
+    cluster.kill(restored)
+    snapshot = dict(cluster.engines[restored].data)
+    cluster.cut(restored, third)
+    restart(cluster, restored)
+    end = drop(cluster, lambda _, target, message: isinstance(message, CompletionsWrite) and target == third)
+    assert cluster.call(witness, on_key("GETDEL @")) == b"job"
+    end()
+    cluster.kill(restored)
+    cluster.cut_links -= {(restored, third), (third, restored)}
+    if is_told:
+        cluster.engines[restored].data.clear()
+        cluster.engines[restored].data.update(snapshot)
+        restart(cluster, restored)
+    else:
+        cluster.set_back(restored, snapshot, machine_restarts=True)
+    cluster.kill(witness)
+    restart(cluster, restored)
+    cluster.heal()
+    cluster.world.run(15_000)
+    cluster.come_back(witness)
+    assert (client.replies() or [reply_of(cluster, client)]) == [None]
+
+
+def test_without_a_majority_of_the_disks_the_error_has_the_data() -> None:
+    cluster = TaggedCluster()
+    cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
+    client, others = left_in_doubt(cluster, "GETDEL @"), replicas(cluster)[1:]
+    snapshots = {node: dict(cluster.engines[node].data) for node in others}
+    assert cluster.call(cluster.second, on_key("GETDEL @")) == b"job"
+    for node in others:
+        cluster.kill(node)
+        cluster.set_back(node, snapshots[node], machine_restarts=False)
+    cluster.come_back(*others)
+    cluster.heal()
+    assert taken_in(reply_of(cluster, client)) == [b"job"]

@@ -1,0 +1,299 @@
+"""Commands that build on a key's value, while nodes disagree on its coordinator."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.dynamo.quorum.messages import Read, Write
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.interface.store import MembershipChange
+from quorate.node.available.expiry.messages import ForwardExpiry
+from quorate.node.available.leases.messages import LeaseAsk
+from quorate.replica.lease_table import EXPIRE, HOLD_MS, KEPT_MS, MOVE, NEXT_MS, WRITE, Grant, LeaseTable
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.redis_cluster import TaggedCluster, disagree, hold_back, race, send
+
+
+@pytest.fixture
+def cluster() -> TaggedCluster:
+    return TaggedCluster("conflicts=lww")
+
+
+def assert_each_once(cluster: TaggedCluster, replies: dict[str, Any]) -> None:
+    cluster.heal()
+    tokens = cluster.call(cluster.second, "wait 5000; GET b:{k}").decode().split(",")
+    assert len(set(tokens)) == len(tokens)
+    assert [token for token, reply in replies.items() if isinstance(reply, int) and token not in tokens] == []
+
+
+def append_everywhere(cluster: TaggedCluster, nodes: list[int], duration_ms: int) -> dict[str, Any]:
+    """One append through each node every other millisecond. Returns the reply for each token."""
+    sessions = {}
+    for at_ms in range(0, duration_ms, 2):
+        sessions |= {f"{node}-{at_ms}": send(cluster, node, f"APPEND b:{{k}} {node}-{at_ms},") for node in nodes}
+        cluster.world.run(2)
+    cluster.world.run(1_500)
+    return {token: session.replies()[0] for token, session in sessions.items()}
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("properties", ["conflicts=lww", "conflicts=lww r=1 w=1", "conflicts=siblings"])
+def test_two_coordinators_append_in_turn_and_neither_starves(properties: str) -> None:
+    cluster = TaggedCluster(properties)
+    disagree(cluster)
+    replies = append_everywhere(cluster, [cluster.first, cluster.second], 100)
+    assert all(isinstance(reply, int) for reply in replies.values()) and len(set(replies.values())) == len(replies)
+    assert_each_once(cluster, replies)
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("back_ms", [10, 11, 12])
+def test_no_append_is_lost_while_a_link_heals(cluster: TaggedCluster, back_ms: int) -> None:
+    disagree(cluster)
+    cluster.world.at(back_ms, cluster.heal)
+    replies = append_everywhere(cluster, list(cluster.nodes), 30)
+    assert all(isinstance(reply, int) for reply in replies.values())
+    assert_each_once(cluster, replies)
+
+
+def test_no_append_is_lost_while_the_first_replica_restarts(cluster: TaggedCluster) -> None:
+    cluster.call(cluster.first, "SET b:{k} start,")
+    cluster.kill(cluster.first)
+    cluster.join(cluster.first)
+    replies = append_everywhere(cluster, list(cluster.nodes), 30)
+    assert all(isinstance(reply, int) for token, reply in replies.items() if not token.startswith(f"{cluster.first}-"))
+    assert_each_once(cluster, replies)
+
+
+@pytest.mark.slow
+def test_no_append_is_lost_while_the_first_replica_leaves(cluster: TaggedCluster) -> None:
+    node, sessions, stages = cluster.nodes[cluster.second], {}, set()
+    change = MembershipChange("leave", f"n{cluster.first}")
+    plan_id = MembershipCluster.call(cluster, lambda reply: node.plan(change, reply)).document["id"]
+    node.commit(change, plan_id, lambda result: None)
+    for step in range(5_000):
+        if cluster.first not in node.view.names:
+            break
+        stages.add(cluster.stage(cluster.second))
+        for one in (cluster.second, cluster.fallback):
+            sessions[f"{one}-{step}"] = send(cluster, one, f"APPEND b:{{k}} {one}-{step},")
+        cluster.world.run(2)
+    cluster.world.run(1_500)
+    replies = {token: session.replies()[0] for token, session in sessions.items()}
+    assert len(stages) > 2 and cluster.first not in node.view.names
+    assert all(isinstance(reply, int) for reply in replies.values())
+    assert_each_once(cluster, replies)
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(
+    ("creation", "take", "value"),
+    [
+        ("SADD b:{k} a", "SPOP b:{k}", b"a"),
+        ("ZADD b:{k} 1 a", "ZPOPMIN b:{k}", [b"a", b"1"]),
+        ("ZADD b:{k} 1 a", "ZREM b:{k} a", 1),
+        ("ZADD b:{k} 1 a", "ZADD b:{k} NX 2 b", 1),
+        ("SET b:{k} a", "GETDEL b:{k}", b"a"),
+        ("SET b:{k} a", "GETSET b:{k} b", b"a"),
+        ("SET b:{k} a", "RENAME b:{k} b:{k}to", b"OK"),
+    ],
+)
+def test_two_coordinators_hand_out_a_value_once(cluster: TaggedCluster, creation: str, take: str, value: Any) -> None:
+    disagree(cluster)
+    for delay_ms in range(4):
+        cluster.call(cluster.first, f"DEL b:{{k}}; {creation}")
+        assert race(cluster, (0, cluster.first, take), (delay_ms, cluster.second, take)).count(value) == 1
+
+
+@pytest.mark.extended
+def test_a_move_holds_back_another_coordinator(cluster: TaggedCluster) -> None:
+    disagree(cluster)
+    for delay_ms in range(0, 16, 2):
+        cluster.call(cluster.first, "DEL b:{k}to; SET b:{k} a")
+        _, taken = race(cluster, (2, cluster.first, "RENAME b:{k} b:{k}to"), (delay_ms, cluster.second, "GETDEL b:{k}"))
+        assert {taken, cluster.call(cluster.first, "GET b:{k}to")} == {b"a", None}
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("skew_ms", [0, 400])
+def test_a_write_that_was_overtaken_is_unknown_and_replaces_nothing(cluster: TaggedCluster, skew_ms: int) -> None:
+    cluster.call(cluster.first, "SET b:{k} a")
+    cluster.ports[cluster.first].skew_ms += skew_ms
+    disagree(cluster)
+    let_go = hold_back(cluster, cluster.first, Write)
+    late = send(cluster, cluster.first, "APPEND b:{k} b")
+    cluster.world.run(10)
+    assert cluster.call(cluster.second, "APPEND b:{k} c") == 2
+    let_go()
+    cluster.world.run(1_000)
+    assert str(late.replies()[0]).startswith("UNKNOWN")
+    cluster.heal()
+    assert cluster.call(cluster.first, "wait 5000; GET b:{k}") == b"ac"
+
+
+def test_a_slow_write_that_nothing_overtakes_is_acknowledged(cluster: TaggedCluster) -> None:
+    let_go = hold_back(cluster, cluster.first, Write)
+    slow = send(cluster, cluster.first, "APPEND b:{k} b")
+    cluster.world.run(2 * HOLD_MS)
+    let_go()
+    cluster.world.run(20)
+    assert slow.replies() == [1]
+
+
+def test_a_write_never_has_a_later_time_than_its_lease_has_announced(cluster: TaggedCluster) -> None:
+    session = send(cluster, cluster.first, "APPEND b:{k} b")
+    cluster.world.run(1)
+    cluster.ports[cluster.first].skew_ms += 2 * HOLD_MS
+    cluster.world.run(50)
+    limits = [message.until for _, _, message in cluster.sent if isinstance(message, LeaseAsk)]
+    assert session.replies() == [1]
+    assert limits[0] < cluster.get(cluster.first, b"{k}").siblings[0].time <= limits[-1]
+
+
+def test_a_lease_replaces_the_read(cluster: TaggedCluster) -> None:
+    cluster.call(cluster.first, "SET b:{k} a; wait 10")
+    cluster.sent.clear()
+    assert cluster.call(cluster.first, "APPEND b:{k} b; wait 10; EXPIRE b:{k} 100") == 1
+    assert not any(isinstance(message, Read) for _, _, message in cluster.sent)
+
+
+def test_a_minority_refuses_only_the_edits_that_would_be_lost(cluster: TaggedCluster) -> None:
+    cluster.call(cluster.first, "SET b:{k} a; SADD b:{k}set m")
+    cluster.part(cluster.first, cluster.fallback)
+    lines = [
+        "APPEND b:{k} b",
+        "SETRANGE b:{k} 0 b",
+        "INCR b:{k}n",
+        "SADD b:{k}set n",
+        "SREM b:{k}set m",
+        "SET b:{k}s v",
+    ]
+    for node in (cluster.first, cluster.fallback):
+        assert all(str(cluster.call(node, line)).startswith("UNAVAILABLE") for line in lines[:2])
+    assert [cluster.call(cluster.first, line) for line in lines[2:]] == [1, 1, 1, b"OK"]
+    assert cluster.call(cluster.second, "APPEND b:{k} c") == 2
+    cluster.heal()
+    assert cluster.call(cluster.first, "wait 5000; GET b:{k}") == b"ac"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("change", "changed", "ttl_s"), [("EXPIRE @ 100", 1, 100), ("PERSIST @", 1, -1), ("GETEX @ EX 100", b"a", 100)]
+)
+def test_a_move_carries_each_acknowledged_ttl(cluster: TaggedCluster, change: str, changed: Any, ttl_s: int) -> None:
+    seen = set()
+    for node in (cluster.first, cluster.second, cluster.fallback):
+        for delay_ms in range(0, 26, 2):
+            cluster.call(cluster.first, "SET b:{k} a EX 500")
+            move = (4, cluster.second, "RENAME b:{k} b:{k}to")
+            moved, reply = race(cluster, move, (delay_ms, node, change.replace("@", "b:{k}")))
+            assert moved == b"OK" and reply in (changed, 0, None)
+            assert cluster.call(cluster.first, "TTL b:{k}to") == (ttl_s if reply else 500)
+            seen.add(bool(reply))
+    assert seen == {False, True}
+
+
+@pytest.mark.parametrize("creation", ["HSET b:{k} f v", "INCR b:{k}"])
+def test_a_move_waits_for_the_ttl_that_another_coordinator_gives_to_elements(
+    cluster: TaggedCluster, creation: str
+) -> None:
+    cluster.call(cluster.first, f"{creation}; EXPIRE b:{{k}} 500; wait 10")
+    disagree(cluster)
+    let_go = hold_back(cluster, cluster.second, Write)
+    cluster.world.at(50, let_go)
+    replies = race(cluster, (0, cluster.second, "EXPIRE b:{k} 100"), (20, cluster.first, "RENAME b:{k} b:{k}to"))
+    assert (replies, cluster.call(cluster.first, "TTL b:{k}to")) == ([1, b"OK"], 100)
+
+
+def test_a_single_node_grants_leases_right_after_a_restart() -> None:
+    cluster = MembershipCluster(1)
+    cluster.kill(1)
+    cluster.come_back(1)
+    session = send(cluster, 1, "APPEND b:k a")
+    cluster.world.run(HOLD_MS / 10)
+    assert session.replies() == [1]
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("event", ["stops", "returns"])
+def test_a_move_succeeds_while_its_coordinator_changes(cluster: TaggedCluster, event: str) -> None:
+    first = cluster.first
+
+    def stop() -> None:
+        cluster.nodes[first].announce_stop(lambda _: cluster.world.at(2, lambda: cluster.kill(first)))
+
+    for node in (cluster.second, cluster.fallback):
+        for delay_ms in range(8, 28, 3):
+            cluster.call(node, "SET b:{k} a; wait 10")
+            if event == "returns":
+                cluster.kill(first)
+            cluster.world.at(delay_ms, stop if event == "stops" else lambda: cluster.join(first))
+            assert race(cluster, (10, node, "RENAME b:{k} b:{k}to")) == [b"OK"]
+            if event == "stops":
+                assert not cluster.ports[first].alive
+                cluster.join(first)
+            cluster.world.run(1_000)
+
+
+class TwoRegions(TaggedCluster):
+    """Only the region of the odd nodes stores the keys."""
+
+    def __init__(self) -> None:
+        MembershipCluster.__init__(self, 6, defaults=BucketProperties(regions="eu"), regions=("eu", "us"))
+        self.world.run(3_000)
+        self.first = self.nodes[1].coordinator.place(self.nodes[1].view.bucket(b"b"), b"b", b"{k}")[1].read_replicas[0]
+
+
+@pytest.mark.extended
+def test_a_move_carries_a_ttl_from_a_region_that_does_not_store_the_key() -> None:
+    cluster, seen = TwoRegions(), set()
+    for delay_ms in range(0, 26, 2):
+        cluster.call(1, "SET b:{k} a EX 500")
+        moved, reply = race(cluster, (4, 1, "RENAME b:{k} b:{k}to"), (delay_ms, 2, "EXPIRE b:{k} 100"))
+        assert (moved, cluster.call(1, "TTL b:{k}to")) == (b"OK", 100 if reply else 500)
+        seen.add(reply)
+    assert seen == {0, 1}
+
+
+@pytest.mark.extended
+def test_another_region_changes_ttls_while_a_replica_is_down() -> None:
+    cluster = TwoRegions()
+    cluster.kill(cluster.first)
+    cluster.call(2, "SET b:{k} a; HSET b:{k}h f v")
+    lines = ["GETEX b:{k} EX 100", "TTL b:{k}", "PERSIST b:{k}", "PERSIST b:{k}", "EXPIRE b:{k}h 50", "TTL b:{k}h"]
+    assert [cluster.call(2, line) for line in lines] == [b"a", 100, 1, 0, 1, 50]
+    assert str(cluster.call(2, "GETEX b:{k}h EX 100")).startswith("WRONGTYPE")
+    assert (cluster.call(2, "GETEX b:{k} PXAT 1"), cluster.call(2, "GET b:{k}")) == (b"a", None)
+    assert any(isinstance(message, ForwardExpiry) for _, _, message in cluster.sent)
+
+
+def test_a_forwarded_ttl_without_an_answer_is_unknown() -> None:
+    cluster = TwoRegions()
+    cluster.call(2, "SET b:{k} a")
+    cluster.muted.add(cluster.first)
+    assert str(cluster.call(2, "EXPIRE b:{k} 100")).startswith("UNKNOWN")
+    assert cluster.call(2, "EXPIRE b:{k} 100") == 1
+
+
+def test_changes_of_a_ttl_do_not_starve_a_move(cluster: TaggedCluster) -> None:
+    cluster.call(cluster.first, "SET b:{k} a")
+    changes = [(at_ms, 1 + at_ms % 4, "EXPIRE b:{k} 100") for at_ms in range(60)]
+    *replies, moved = race(cluster, *changes, (5, cluster.second, "RENAME b:{k} b:{k}to"))
+    assert (moved, replies[0], replies[-1]) == (b"OK", 1, 0)
+
+
+def test_a_replica_grants_rivals_one_after_the_other_and_the_oldest_first() -> None:
+    table = LeaseTable()
+
+    def grants(member: int, number: int, kind: int, since_ms: int, now_ms: int) -> bool:
+        return table.grants(Grant(member, number, b"k", kind, since_ms, until=number), HOLD_MS, now_ms)
+
+    assert [grants(1, 1, WRITE, 0, 0), grants(2, 2, WRITE, 1, 1), grants(3, 3, EXPIRE, 2, 2)] == [True, False, True]
+    assert table.end(1, 1) and not grants(1, 4, WRITE, 3, 3) and grants(2, 5, WRITE, 1, 4)
+    assert not grants(3, 6, MOVE, 5, 5) and grants(3, 7, MOVE, 5, 5 + HOLD_MS + NEXT_MS)
+    assert (table.end(2, 5), table.end(3, 3), table.expired_until) == (False, False, 5)
+    assert table.grants(Grant(1, 8, b"other", WRITE, 0, 0), HOLD_MS, 2 * KEPT_MS) and not table.end(3, 7)

@@ -1,0 +1,308 @@
+"""Commands that take data hand it to one client, in partitions and across regions."""
+
+from __future__ import annotations
+
+from itertools import product
+from typing import Any
+
+import pytest
+
+from quorate.dynamo.quorum.messages import Write
+from quorate.net.messages import PeerMessage
+from quorate.node.available.leases.messages import LeaseAsk
+from quorate.node.common.parts.messages import FarWrite
+from tests.unit.redis_cluster import AP, EU, US, Regions, TaggedCluster, hold_back, is_refused, on_key, send
+
+TAKES = [
+    ("SADD @ a", "SPOP @", b"a"),
+    ("ZADD @ 1 a", "ZPOPMIN @", [b"a", b"1"]),
+    ("ZADD @ 1 a", "ZMPOP 1 @ MAX", [b"b:{k}", [[b"a", b"1"]]]),
+    ("SET @ a", "GETDEL @", b"a"),
+    ("INCRBY @ 5", "GETDEL @", b"5"),
+    ("SET @ a", "RENAME @ @to", b"OK"),
+    ("SADD @ a", "SMOVE @ @to a", 1),
+]
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww r=1 w=1"])
+def test_only_the_side_with_a_majority_takes(properties: str) -> None:
+    cluster = TaggedCluster(properties)
+    for creation, take, value in TAKES:
+        cluster.call(cluster.first, on_key(f"DEL @ @to; {creation}"))
+        cluster.part(cluster.first, cluster.fallback)
+        for node in (cluster.first, cluster.fallback):
+            assert str(cluster.call(node, on_key(take))).startswith("UNAVAILABLE"), take
+        assert cluster.call(cluster.second, on_key(take)) == value
+        cluster.heal()
+        cluster.world.run(1_000)
+        assert cluster.call(cluster.first, on_key(take)) != value
+
+
+def test_a_refused_take_gives_advice_and_holds_up_no_other_write() -> None:
+    cluster = TaggedCluster()
+    cluster.call(cluster.first, on_key("INCRBY @ 5"))
+    cluster.part(cluster.first, cluster.fallback)
+    lines = ("INCR @", "GETDEL @", "GETSET @ 0", "SET @ 2 KEEPTTL", "GETSET @ 0", "INCR @")
+    sessions = [send(cluster, cluster.first, on_key(line)) for line in lines]
+    cluster.world.run(100)
+    added, refused, drain, *others = [session.replies()[0] for session in sessions]
+    assert is_refused(refused) and is_refused(drain) and [added, *others] == [6, b"OK", b"2", 1]
+
+
+@pytest.mark.parametrize("take", ["GETDEL @", "RENAME @ @other"])
+def test_a_move_with_w_1_is_acknowledged_only_with_a_majority(take: str) -> None:
+    cluster = TaggedCluster("r=1 w=1")
+    cluster.call(cluster.first, on_key("SET @ a; wait 10; PING"))
+    let_go = hold_back(cluster, cluster.first, Write)
+    move = send(cluster, cluster.first, on_key("RENAME @ @to"))
+    cluster.world.run(100)
+    assert move.replies() == []
+    let_go()
+    cluster.part(cluster.first)
+    assert move.replies() == [b"OK"] and cluster.call(cluster.second, on_key(take)) not in (b"a", b"OK")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("creation", "take", "value"), TAKES)
+def test_regions_hand_out_a_value_once(creation: str, take: str, value: Any) -> None:
+    cluster = Regions()
+    for delays_ms in ((0, 0, 0), (30, 0, 100), (200, 200, 0), (100, 0, 0)):
+        cluster.call(1, on_key(f"DEL @ @to; {creation}; wait 500; PING"))
+        replies = cluster.race(*[(ms, node, on_key(take)) for ms, node in zip(delays_ms, (1, 2, 3), strict=True)])
+        assert replies.count(value) == 1, replies
+        assert all("no such key" in str(reply) for reply in replies if isinstance(reply, Exception)), replies
+
+
+@pytest.mark.slow
+def test_a_client_in_another_region_takes_its_own_write_and_sees_it_gone() -> None:
+    cluster = Regions("conflicts=lww")
+    for creation, take, value in TAKES:
+        assert cluster.call(3, on_key(f"DEL @to; {creation}; {take}")) == value
+        assert [cluster.call(node, on_key("EXISTS @")) for node in (6, 4)] == [0, 0]
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize(("creation", "take", "value"), TAKES[:4:3])
+def test_a_region_that_was_cut_off_neither_takes_nor_repeats(creation: str, take: str, value: Any) -> None:
+    cluster = Regions()
+    cluster.call(1, on_key(f"{creation}; SET @n 5; wait 500; PING"))
+    cluster.part(*US)
+    refusal = cluster.call(2, on_key(take))
+    assert is_refused(refusal) and "eu" in str(refusal)
+    assert cluster.call(2, on_key("GETSET @n 0")) == b"5"
+    assert cluster.call(3, on_key(take)) == value
+    cluster.heal()
+    assert cluster.call(2, on_key(take)) != value
+
+
+@pytest.mark.extended
+def test_the_first_region_takes_without_the_others() -> None:
+    cluster = Regions()
+    cluster.part(*EU)
+    for creation, take, value in [one for one in TAKES if "@to" not in one[1]]:  # Moves need every region.
+        assert cluster.call(1, on_key(f"DEL @to; {creation}; {take}")) == value
+
+
+@pytest.mark.extended
+def test_a_take_that_the_first_region_has_not_stored_waits_for_it() -> None:
+    cluster = Regions()
+    cluster.call(2, on_key("SET @ a; wait 500; PING"))
+    cluster.world.at(190, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])
+    client = send(cluster, 2, on_key("GETDEL @"))
+    assert cluster.call(2, on_key("wait 3000; GET @")) is None and not client.replies()
+    cluster.heal()
+    cluster.world.run(10_000)
+    assert client.replies() == [b"a"]
+
+
+@pytest.mark.slow
+def test_busy_workers_in_all_regions_get_each_job_once_and_hold_up_no_producer() -> None:
+    cluster = Regions()
+    cluster.call(1, on_key("ZADD @ " + " ".join(f"{job} {job}" for job in range(100)) + "; wait 500; PING"))
+    workers = {node: send(cluster, node, on_key("ZPOPMIN @")) for node in cluster.nodes}
+    jobs: dict[int, list[bytes]] = {node: [] for node in workers}
+    for step in range(100):
+        producer = send(cluster, 1 + step % 9, on_key(f"ZADD @ 5000 new{step}"))
+        cluster.world.run(60)
+        assert producer.replies() == [1]
+        for node, session in workers.items():
+            if replies := session.replies():
+                if not str(replies[0]).startswith("OVERLOADED"):
+                    jobs[node].append(replies[0][0])
+                workers[node] = send(cluster, node, on_key("ZPOPMIN @"))
+    found = [job for taken in jobs.values() for job in taken]
+    assert len(set(found)) == len(found) and all(jobs.values())
+
+
+def test_one_region_asks_for_one_lease() -> None:
+    cluster = TaggedCluster()
+    cluster.call(cluster.first, on_key("SET @ a; wait 10; PING"))
+    cluster.sent.clear()
+    assert cluster.call(cluster.first, on_key("GETDEL @")) == b"a"
+    assert len({message.id for _, _, message in cluster.sent if isinstance(message, LeaseAsk)}) == 1
+
+
+@pytest.mark.slow
+def test_takes_stay_exclusive_while_another_region_becomes_the_first() -> None:
+    cluster = Regions()
+    cluster.call(1, on_key("SADD @ " + " ".join(map(str, range(40))) + "; wait 500; PING"))
+    sent = [(300 * step, 1 + step % 9, on_key("SPOP @")) for step in range(30)]
+    *replies, _ = cluster.race(*sent, (900, 1, "KV.BUCKET b regions=us,ap"))
+    found = [reply for reply in replies if isinstance(reply, bytes)]
+    assert len(set(found)) == len(found) > 25
+    assert cluster.nodes[1].view.bucket(b"b").placements[0].first_sides[0][0] in US
+    left = set(cluster.call(2, on_key("SMEMBERS @")))
+    assert not left & set(found) and len(left) + len(found) + sum("UNKNOWN" in str(one) for one in replies) >= 40
+
+
+class LaggingRegions(Regions):
+    """While `lags`, no write reaches `us` from another region, unless a plan copies it."""
+
+    lags = False
+
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
+        if not (self.lags and target in US and sender not in US and isinstance(message, (FarWrite, Write))):
+            super().transmit(sender, target, message)
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize(("before", "after"), [("", "leave eu"), ("regions=eu,us", "regions=us,ap")])
+@pytest.mark.parametrize("origin_node", [EU[0], AP[0]])
+def test_the_next_first_region_learns_of_all_takes_before_it_takes_over(
+    before: str, after: str, origin_node: int
+) -> None:
+    cluster = LaggingRegions(*before.split())
+    cluster.until_steady()
+    cluster.call(1, on_key("SET @ a; wait 500; PING"))
+    cluster.lags = True
+    assert cluster.call(origin_node, on_key("GETDEL @")) == b"a"
+    if origin_node in AP:  # One dead node of the next first region must not hold up the plan.
+        cluster.kill(US[-1])
+        cluster.world.run(1_000)
+    if after == "leave eu":
+        assert not cluster.remove_first()
+    else:
+        cluster.call(2, f"KV.BUCKET b {after}")
+    cluster.run_until(lambda: all(cluster.stage(node) is None for node in US[:-1]), "the plan ends")
+    assert not set(EU) & set(cluster.nodes[2].view.bucket(b"b").placements[0].all_replicas)
+    assert cluster.call(2, on_key("GETDEL @")) is None
+
+
+@pytest.mark.extended
+def test_the_first_region_leaves_only_if_it_can_hand_over_or_has_stopped() -> None:
+    cluster = Regions()
+    for node in EU:
+        cluster.kill(node)
+    cluster.world.run(3_000)
+    assert "--stopped" in str(cluster.remove_first())
+    assert not cluster.remove_first(stopped=True)
+    cluster.until_steady()
+    assert cluster.call(3, on_key("SET @ a; GETDEL @")) == b"a"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("take", ["RENAME @ @to", "GETDEL @"])
+def test_a_taken_put_does_not_return_beside_increments(conflicts: str, take: str) -> None:
+    """The increment comes between the steps of the move, or in the same write as GETDEL."""
+    cluster = TaggedCluster(f"conflicts={conflicts}", "strict=true")
+    outcomes = set()
+    for delay_ms, later_ms in product((45, 81, 93), range(0, 12, 2)):
+        cluster.call(cluster.first, on_key("DEL @ @to; wait 10; PING"))
+        cluster.muted.add(cluster.second)
+        cluster.call(cluster.first, on_key("INCRBY @ 5; wait 5; PING"))
+        cluster.muted.clear()
+        cluster.delay_ms[cluster.second], cluster.ports[cluster.second].skew_ms = 40, -200
+        send(cluster, cluster.second, on_key("SET @ 100"))
+        cluster.world.run(delay_ms)
+        cluster.nodes[cluster.first].storage.arrivals.raced.clear()  # Or the increments would wait for the put.
+        send(cluster, cluster.first, on_key("INCRBY @ 0"))
+        origin_node = send(cluster, cluster.first, on_key(take))
+        cluster.world.run(later_ms)
+        send(cluster, cluster.first, on_key("INCR @"))
+        cluster.world.run(500)
+        del cluster.delay_ms[cluster.second]
+        moved, left = [cluster.call(cluster.first, on_key(f"GET {key}")) for key in ("@to", "@")]
+        outcomes.add((int(moved if "@to" in take else origin_node.replies()[0]) >= 100, int(left or 0)))
+    assert (True, 1) in outcomes and not any(was_taken and left >= 100 for was_taken, left in outcomes), outcomes
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("missed", ["INCRBY @ 5", "SET @ old"])
+@pytest.mark.parametrize("take", ["GETDEL @", "GETSET @ 7", "RENAME @ @to", "GETDEL @; SET @ 7", "GETSET @ 7; INCR @"])
+def test_the_second_round_of_a_put_does_not_bring_back_a_taken_value(conflicts: str, missed: str, take: str) -> None:
+    cluster = TaggedCluster(f"conflicts={conflicts}", "strict=true")
+    first, _, then = take.partition("; ")
+    outcomes = set()
+    for delay_ms in range(33, 130, 6):
+        cluster.call(cluster.first, on_key("DEL @ @to; wait 10; PING"))
+        cluster.muted.add(cluster.second)
+        cluster.call(cluster.first, on_key(f"{missed}; wait 5; PING"))
+        cluster.muted.clear()
+        cluster.delay_ms[cluster.second], cluster.ports[cluster.second].skew_ms = 40, -200
+        put = send(cluster, cluster.second, on_key("SET @ 100"))
+        cluster.world.run(delay_ms)
+        taken = cluster.call(cluster.first, on_key(first))
+        cluster.call(cluster.first, on_key(then or "PING"))
+        cluster.world.run(500)
+        del cluster.delay_ms[cluster.second]
+        moved, left = [cluster.call(cluster.first, on_key(f"KV.GET {key}"))[1] for key in ("@to", "@")]
+        was_taken = bool({taken, *[row[0] for row in moved]} & {b"100", b"105"})
+        is_left = any(row[0].startswith(b"10") for row in left)
+        assert not (was_taken and is_left), (delay_ms, taken, left)
+        may_be_replaced = "7" in take or (conflicts, missed) == ("lww", "SET @ old")  # Its clock is behind.
+        assert put.replies() == [b"OK"] and (was_taken or is_left or may_be_replaced), delay_ms
+        outcomes.add(was_taken)
+    assert True in outcomes and cluster.counter("puts_in_two_rounds")
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize(("third", "wanted"), [("SET @ new", [b"new"]), ("DEL @", []), ("SUNIONSTORE @ @set", [])])
+def test_a_moved_put_does_not_return_if_a_third_write_has_replaced_it(
+    conflicts: str, third: str, wanted: list[bytes]
+) -> None:
+    """The third write comes between the steps of the move, which then has nothing to remove."""
+    cluster = TaggedCluster(f"conflicts={conflicts}", "strict=true")
+    cluster.call(cluster.first, on_key("SADD @set a"))
+    outcomes = []
+    for delay_ms, later_ms in product((45, 81, 93), range(0, 12, 2)):
+        cluster.call(cluster.first, on_key("DEL @ @to; wait 10; PING"))
+        cluster.muted.add(cluster.second)
+        cluster.call(cluster.first, on_key("SET @ old; wait 5; PING"))
+        cluster.muted.clear()
+        cluster.delay_ms[cluster.second], cluster.ports[cluster.second].skew_ms = 40, -200
+        send(cluster, cluster.second, on_key("SET @ 100"))
+        cluster.world.run(delay_ms)
+        send(cluster, cluster.first, on_key("RENAME @ @to"))
+        cluster.world.run(later_ms)
+        send(cluster, cluster.first, on_key(third))
+        cluster.world.run(500)
+        del cluster.delay_ms[cluster.second]
+        cluster.call(cluster.first, on_key("SREM @ a"))  # A set would hide the value.
+        moved, left = [
+            [row[0] for row in cluster.call(cluster.first, on_key(f"KV.GET {key}"))[1]] for key in ("@to", "@")
+        ]
+        outcomes.append((b"100" in moved, left))
+    assert all(left == wanted for was_moved, left in outcomes if was_moved), outcomes
+    assert cluster.counter("puts_in_two_rounds")
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("size", [3, 600, 1_500])
+def test_a_collection_of_any_size_replaces_a_key_that_names_a_taken_put(conflicts: str, size: int) -> None:
+    cluster = TaggedCluster(f"conflicts={conflicts}")
+    members = " ".join(f"m{number}" for number in range(size))
+    cluster.call(cluster.first, on_key(f"SADD @set {members}; SET @ v; GETDEL @"))
+    assert cluster.call(cluster.first, on_key("SUNIONSTORE @ @set")) == size
+    assert cluster.call(cluster.second, on_key("SADD @ more; SCARD @")) == size + 1
+    assert cluster.call(cluster.second, on_key("RENAME @ @to; EXISTS @")) == 0
+    assert cluster.call(cluster.first, on_key("SCARD @to")) == size + 1

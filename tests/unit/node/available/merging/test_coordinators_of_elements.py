@@ -1,0 +1,48 @@
+"""Changes of typed values go through one node, as long as it can be used: so answers are unique, and rounds are few."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.base.failure import Failure
+from quorate.values.requests import PutRequest
+from tests.unit.element_changes import add, assert_equal_copies, held, increment_through
+from tests.unit.small_cluster import SmallCluster
+
+
+def test_every_client_gets_another_number() -> None:
+    cluster = SmallCluster()
+    assert sorted(increment_through(cluster, *[1, 2, 3] * 20)) == list(range(1, 61))
+    assert cluster.counter("cell_writes_in_two_rounds") == 0
+    assert_equal_copies(cluster)
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_another_replica_takes_over(nodes: int) -> None:
+    cluster = SmallCluster(size=nodes)
+    first, *others = cluster.preference_list(b"k")[0]
+    assert increment_through(cluster, *others) in ([1, 2], [2, 1])
+    cluster.kill(first)
+    assert sorted(increment_through(cluster, *others * 5)) == list(range(3, 13))
+    cluster.come_back(first)
+    cluster.world.run(1_000)
+    assert increment_through(cluster, first) == [13]
+    assert_equal_copies(cluster)
+
+
+def test_a_node_that_is_alone_with_its_clients_goes_on() -> None:
+    cluster = SmallCluster()
+    first, *others = cluster.preference_list(b"k")[0]
+    for other in others:
+        cluster.cut(first, other)
+    assert sorted(increment_through(cluster, *others * 2)) == [1, 2, 3, 4]
+    results: list[Any] = []
+    cluster.nodes[first].put(PutRequest(b"b", b"k", w=1, changes=(add(b"m"),)), results.append)
+    cluster.world.run(100)
+    assert not isinstance(results[0], Failure)
+    cluster.heal(introduced=True)
+    cluster.world.run(1_000)
+    assert held(cluster) == {b"m": None}
+    assert_equal_copies(cluster)

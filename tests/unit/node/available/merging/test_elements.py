@@ -1,0 +1,337 @@
+"""Hashes, sets, sorted sets and counters on a small cluster: whoever coordinates, what was acknowledged counts."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Any
+
+import pytest
+
+from quorate.base.errors import CallerError, PeerError, WrongType
+from quorate.base.failure import Failure
+from quorate.base.limits import ELEMENTS_BYTES_MAX, ELEMENTS_MAX
+from quorate.base.options import NodeOptions
+from quorate.dynamo.requests import GetResult
+from quorate.dynamo.versions.record import Element, Record, encode_record, record_of_peer
+from quorate.values.crdt.writes import ElementWrite
+from quorate.values.elements.changes import (
+    ADD,
+    ADDED,
+    ASSIGN,
+    CHANGED,
+    CLEAR,
+    IF_ABSENT,
+    IF_GREATER,
+    IF_KEY_PRESENT,
+    REMOVE,
+    UNCHANGED,
+    Change,
+)
+from quorate.values.elements.elements import EXPIRY, HASH, SET, SORTED_SET, score_in, score_of
+from quorate.values.requests import PutRequest
+from tests.unit.element_changes import TIMEOUT_MS, add, assert_equal_copies, change, field, held, increment, remove
+from tests.unit.small_cluster import SmallCluster
+
+
+def test_a_hash_a_set_a_sorted_set_and_a_counter() -> None:
+    cluster = SmallCluster()
+    assert change(cluster, 1, field(b"a", b"1"), field(b"b", b"2")) == [ADDED, ADDED]
+    assert change(cluster, 2, field(b"a", b"1"), field(b"b", b"3")) == [UNCHANGED, CHANGED]
+    assert change(cluster, 3, Change(REMOVE, HASH + b"a"), Change(REMOVE, HASH + b"x")) == [1, 0]
+    assert held(cluster) == {b"b": b"3"}
+    assert change(cluster, 1, add(b"x"), add(b"y"), add(b"x"), key=b"s") == [ADDED, ADDED, UNCHANGED]
+    assert held(cluster, 2, b"s") == {b"x": None, b"y": None}
+    score = Change(ASSIGN, SORTED_SET + b"m", score_of(1.5))
+    assert change(cluster, 1, score, Change(ADD, SORTED_SET + b"m", score_of(2)), key=b"z") == [ADDED, score_of(3.5)]
+    assert change(cluster, 3, Change(ASSIGN, SORTED_SET + b"m", score_of(3), IF_GREATER), key=b"z") == [None]
+    assert held(cluster, 2, b"z") == {b"m": 3.5}
+    for total in range(1, 10):
+        assert change(cluster, 1 + total % 3, increment(), key=b"c") == [total]
+    assert held(cluster, 2, b"c") == b"9"
+    for key in (b"k", b"s", b"z", b"c"):
+        assert_equal_copies(cluster, key)
+
+
+def test_scores_may_be_infinite() -> None:
+    cluster = SmallCluster()
+    name = SORTED_SET + b"m"
+    change(cluster, 1, Change(ASSIGN, name, score_of(1)))
+    assert change(cluster, 2, Change(ADD, name, score_of(inf))) == [score_of(inf)]
+    assert change(cluster, 3, Change(ADD, name, score_of(-5))) == [score_of(inf)]
+    assert held(cluster) == {b"m": inf}
+    assert change(cluster, 1, Change(ADD, name, score_of(-inf))) == Failure(
+        "caller", "resulting score is not a number (NaN)"
+    )
+    assert change(cluster, 1, Change(ASSIGN, name, score_of(1e308))) == [CHANGED]
+    assert change(cluster, 1, Change(ADD, name, score_of(1e308)), Change(ADD, name, score_of(-1e308))) == [
+        score_of(inf),
+        score_of(inf),
+    ]
+    assert_equal_copies(cluster)
+
+
+def test_a_score_is_answered_as_readers_get_it() -> None:
+    """Floating-point sums depend on their order, and the increments of one node are added first."""
+    cluster = SmallCluster()
+    name = SORTED_SET + b"m"
+    change(cluster, 1, Change(ASSIGN, name, score_of(0.1)))
+    change(cluster, 1, Change(ADD, name, score_of(0.2)))
+    [answered] = change(cluster, 1, Change(ADD, name, score_of(0.3)))
+    assert held(cluster) == {b"m": score_in(answered)}
+
+
+def test_clearing_what_is_not_there_writes_nothing() -> None:
+    cluster = SmallCluster()
+    assert change(cluster, 1, Change(CLEAR, SET)) == [0]
+    assert cluster.bodies(b"k") == [None, None, None]
+
+
+def test_a_string_is_counted_up() -> None:
+    cluster = SmallCluster()
+    cluster.put(1, b"k", b"41")
+    assert change(cluster, 2, increment()) == [42]
+    assert held(cluster) == b"42"
+    assert change(cluster, 2, increment(0.1), increment(0.2)) == [b"42.1", b"42.3"]
+    assert change(cluster, 2, increment()) == Failure("caller", "value is not an integer or out of range")
+    cluster.put(3, b"k", b"7")
+    assert change(cluster, 1, increment(-10)) == [-3]
+    cluster.put(3, b"k", b"text")
+    assert change(cluster, 1, increment()) == Failure("caller", "value is not an integer or out of range")
+    cluster.put(3, b"k", b"%d" % (2**63 - 1))
+    assert change(cluster, 1, increment()) == Failure("caller", "increment or decrement would overflow")
+    assert held(cluster) == b"%d" % (2**63 - 1)
+
+
+def test_a_key_has_one_type() -> None:
+    cluster = SmallCluster()
+    cluster.put(1, b"k", b"text")
+    failure = change(cluster, 2, add(b"x"))
+    assert isinstance(failure, Failure) and failure.kind == "wrong type"
+    assert change(cluster, 2, Change(CLEAR, SET), add(b"x")) == [1, ADDED]
+    assert held(cluster) == {b"x": None}
+    assert isinstance(change(cluster, 3, field(b"a", b"1")), Failure)
+    cluster.put(3, b"k", b"again")
+    assert held(cluster) == b"again"
+    assert_equal_copies(cluster)
+
+
+def test_what_is_empty_is_gone_and_leaves_a_tombstone() -> None:
+    cluster = SmallCluster()
+    change(cluster, 1, add(b"x"), add(b"y"))
+    assert change(cluster, 2, remove(b"x"), remove(b"y")) == [1, 1]
+    assert held(cluster) is None
+    assert change(cluster, 3, remove(b"x")) == [0]
+    assert change(cluster, 3, Change(ASSIGN, EXPIRY, 1, IF_KEY_PRESENT)) == [None]
+    assert change(cluster, 3, field(b"a", b"1")) == [ADDED]
+    assert held(cluster) == {b"a": b"1"}
+    cluster.delete(1, b"k", None)
+    assert held(cluster) is None
+    assert_equal_copies(cluster)
+
+
+def test_the_ttl_that_a_bucket_gives_counts_from_the_last_write() -> None:
+    cluster = SmallCluster()
+    cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"ttl": 10}, reply))
+    cluster.world.run(2_000)
+    change(cluster, 1, add(b"first"))
+    for turn in range(4):
+        cluster.world.run(6_000)
+        assert change(cluster, 1 + turn % 3, add(b"%d" % turn)) == [2]
+    assert len(held(cluster)) == 5
+    change(cluster, 1, Change(ASSIGN, EXPIRY, cluster.ports[1].wall_ms() + 7_000, IF_KEY_PRESENT))
+    cluster.world.run(6_000)
+    change(cluster, 2, add(b"late"))
+    cluster.world.run(2_000)
+    assert held(cluster) is None, "a lifetime that was set is not put off"
+    change(cluster, 1, add(b"new"))
+    cluster.world.run(11_000)
+    assert held(cluster) is None
+
+
+def test_all_of_it_expires_and_then_begins_anew() -> None:
+    cluster = SmallCluster()
+    now_ms = cluster.ports[1].wall_ms()
+    assert change(cluster, 1, add(b"x"), Change(ASSIGN, EXPIRY, now_ms + 1_000)) == [ADDED, ADDED]
+    change(cluster, 2, add(b"y"))
+    assert held(cluster) == {b"x": None, b"y": None}
+    cluster.world.run(1_000)
+    assert held(cluster) is None
+    assert change(cluster, 3, add(b"z")) == [ADDED]
+    assert held(cluster) == {b"z": None}
+    cluster.put(1, b"n", b"5", ttl_ms=1_000)
+    assert change(cluster, 2, increment(), key=b"n") == [6]
+    cluster.world.run(1_001)
+    assert change(cluster, 2, increment(), key=b"n") == [1]
+
+
+@pytest.mark.parametrize("behind", [1, 2, 3])
+def test_a_coordinator_that_missed_a_write_answers_by_what_others_hold(behind: int) -> None:
+    """Each of the three replicas coordinates in its turn; one of them was cut off before."""
+    cluster = SmallCluster()
+    change(cluster, 1, add(b"old"), add(b"kept"))
+    change(cluster, 1, field(b"f", b"old"), key=b"h")
+    others = [number for number in (1, 2, 3) if number != behind]
+    for other in others:
+        cluster.cut(behind, other)
+    assert change(cluster, others[0], add(b"new"), remove(b"old")) == [ADDED, 1]
+    assert change(cluster, others[1], increment(10), key=b"c") == [10]
+    change(cluster, others[1], field(b"f", b"new"), key=b"h")
+    cluster.heal(introduced=True)
+    assert change(cluster, behind, remove(b"new"), remove(b"old"), add(b"kept")) == [1, 0, UNCHANGED]
+    assert change(cluster, behind, increment(), increment(), key=b"c") == [11, 12]
+    assert change(cluster, behind, Change(ASSIGN, HASH + b"f", b"x", IF_ABSENT), key=b"h") == [None]
+    assert change(cluster, behind, field(b"f", b"last"), key=b"h") == [CHANGED]
+    for node in (1, 2, 3):
+        assert held(cluster, node) == {b"kept": None}
+        assert held(cluster, node, b"c") == b"12"
+        assert held(cluster, node, b"h") == {b"f": b"last"}
+
+
+@pytest.mark.extended
+def test_both_sides_of_a_partition_count_and_add() -> None:
+    cluster = SmallCluster(size=5)
+    change(cluster, 1, add(b"both"), add(b"removed"))
+    change(cluster, 1, increment(100), key=b"c")
+    for one in (1, 2):
+        for other in (3, 4, 5):
+            cluster.cut(one, other)
+    for turn in range(10):
+        for node in (1, 2, 3, 4, 5):
+            assert isinstance(change(cluster, node, increment(), key=b"c"), list)
+            assert change(cluster, node, add(b"%d-%d" % (node, turn))) == [ADDED]
+    change(cluster, 1, remove(b"removed"))
+    change(cluster, 1, remove(b"both"))
+    change(cluster, 5, add(b"both"))
+    cluster.heal(introduced=True)
+    cluster.world.run(5_000)
+    assert held(cluster, 2, b"c") == b"150"
+    expected = {b"%d-%d" % (node, turn) for node in range(1, 6) for turn in range(10)}
+    assert set(held(cluster, 4)) == expected | {b"both"}, "an add wins over a remove that has not seen it"
+
+
+def test_many_writes_of_one_key_are_done_together() -> None:
+    cluster = SmallCluster()
+    sent = len(cluster.sent)
+    results: list[Any] = []
+    for _ in range(100):
+        cluster.nodes[1].coordinator.put(PutRequest(b"b", b"c", changes=(increment(),)), results.append, TIMEOUT_MS)
+    cluster.world.run(20)
+    assert sorted(result.outcomes[0] for result in results) == list(range(1, 101))
+    assert len(cluster.sent) - sent < 20, "two writes, and their acknowledgements"
+
+
+def test_a_large_unpaged_set_is_decoded_once() -> None:
+    cluster = SmallCluster(options=NodeOptions(page_fanout=0))
+    members = [b"%d" % number for number in range(1_000)]
+    change(cluster, 1, *[add(member) for member in members])
+    first = cluster.get(1, b"k")
+    assert isinstance(first, GetResult) and first.collection is not None
+    again = cluster.get(1, b"k")
+    assert isinstance(again, GetResult) and again.collection is not None
+    assert again.collection.elements[500] is first.collection.elements[500]
+    assert change(cluster, 2, remove(b"7")) == [1]
+    assert sorted(held(cluster)) == sorted(set(members) - {b"7"})
+
+
+@pytest.mark.sample(15)
+@pytest.mark.parametrize("gap_ms", range(6))
+@pytest.mark.parametrize("slow_ms", [1, 2, 5])
+@pytest.mark.parametrize(
+    ("before", "written", "told"),
+    [
+        ([add(b"m"), add(b"n")], remove(b"m"), 1),
+        ([add(b"m")], remove(b"m"), 1),
+        ([], add(b"m"), ADDED),
+        ([field(b"n", b"")], Change(ASSIGN, HASH + b"m", b"v", IF_ABSENT), ADDED),
+    ],
+    ids=["remove", "remove the last", "add", "assign if absent"],
+)
+def test_one_of_two_writers_is_told_that_it_did_it(
+    before: list[Change], written: Change, told: int, slow_ms: int, gap_ms: int
+) -> None:
+    """Else neither would do the job that both have taken out of a set, and that is there no more."""
+    cluster = SmallCluster()
+    if before:
+        change(cluster, 3, *before)
+    cluster.world.run(20)
+    cluster.delay_ms = {1: slow_ms}
+    results: list[Any] = []
+    cluster.nodes[1].coordinator.put(PutRequest(b"b", b"k", changes=(written,)), results.append, TIMEOUT_MS)
+    cluster.world.run(gap_ms)
+    cluster.nodes[2].coordinator.put(PutRequest(b"b", b"k", changes=(written,)), results.append, TIMEOUT_MS)
+    cluster.world.run(100)
+    assert told in [result.outcomes[0] for result in results]
+    assert (b"m" in (held(cluster) or {})) == (written.action == ASSIGN)
+    assert_equal_copies(cluster)
+
+
+@pytest.mark.extended
+def test_an_unpaged_collection_has_a_limit_and_shrinks_above_it() -> None:
+    cluster = SmallCluster(size=1, options=NodeOptions(page_fanout=0))
+    value = bytes(ELEMENTS_BYTES_MAX // 8)
+    fields = [field(b"%d" % number, value) for number in range(8)]
+    assert change(cluster, 1, *fields[:7]) == [ADDED] * 7
+    refused = change(cluster, 1, fields[7])
+    assert (
+        isinstance(refused, Failure)
+        and f"at most {ELEMENTS_MAX} members or {ELEMENTS_BYTES_MAX} bytes" in refused.message
+    )
+    assert change(cluster, 1, field(b"7", value[1_000:])) == [ADDED]
+    assert isinstance(change(cluster, 1, field(b"8", value[:1_000])), Failure)
+    assert change(cluster, 1, Change(REMOVE, HASH + b"0")) == [1]
+    assert change(cluster, 1, field(b"8", value[:1_000])) == [ADDED]
+
+
+@pytest.mark.slow
+def test_many_small_writes_of_one_event_reach_the_limit() -> None:
+    """Members are counted when the room that was found runs out, not with each write."""
+    write = ElementWrite(None, actor=1 << 48, time=1, now_ms=1)
+    for begin in range(0, ELEMENTS_MAX, 20_000):
+        write.apply(tuple([add(b"%d" % number) for number in range(begin, begin + 20_000)]))
+    with pytest.raises(CallerError, match=f"this one would have {ELEMENTS_MAX + 1} and"):
+        write.apply((add(b"one more"),))
+    assert write.apply((add(b"0"),)) == [UNCHANGED]
+    assert write.apply((remove(b"0"), add(b"one more"))) == [1, ADDED]
+    assert write.apply((remove(b"1"),)) == [1]
+    assert write.apply((add(b"another"),)) == [ADDED]
+
+
+def test_a_write_may_change_the_type_for_those_after_it() -> None:
+    write = ElementWrite(None, actor=1 << 48, time=1, now_ms=1)
+    write.apply((add(b"a"), add(b"b")))
+    with pytest.raises(WrongType):
+        write.apply((field(b"a", b""),))
+    write.apply((remove(b"a"),))
+    with pytest.raises(WrongType):
+        write.apply((field(b"a", b""),))
+    write.apply((remove(b"b"),))
+    write.apply((field(b"a", b""),))
+    with pytest.raises(WrongType):
+        write.apply((add(b"a"),))
+    write.apply((Change(CLEAR, b""), add(b"a")))
+    write.apply((add(b"b"),))
+
+
+A, B = 1 << 48, 2 << 48
+
+
+@pytest.mark.parametrize(
+    ("places", "valid"),
+    [
+        ([(b"", A, 1), (b"sa", A, 1), (b"sb", A, 1)], True),
+        ([(b"sa", A, 1), (b"sa", A, 2), (b"sa", B, 1)], True),
+        ([(b"sb", A, 1), (b"sa", A, 1)], False),
+        ([(b"sa", A, 1), (b"sa", A, 1)], False),
+        ([(b"sa", A, 2), (b"sa", A, 1)], False),
+        ([(b"sa", B, 1), (b"sa", A, 2)], False),
+        ([(b"sa", A, 3)], False),
+        ([(b"sa", 3 << 48, 1)], False),
+    ],
+)
+def test_a_record_of_a_peer_has_its_elements_in_order(places: list[tuple[bytes, int, int]], valid: bool) -> None:
+    record = Record({A: 2, B: 1}, [], tuple([Element(name, actor, counter, 1) for name, actor, counter in places]))
+    if valid:
+        assert record_of_peer(encode_record(record)) == record
+    else:
+        with pytest.raises(PeerError, match="do not fit its clock"):
+            record_of_peer(encode_record(record))

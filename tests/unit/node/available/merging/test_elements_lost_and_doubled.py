@@ -1,0 +1,137 @@
+"""Ways in which elements could be lost or doubled, each as it once happened or might: no acknowledged write may be."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.base.failure import Failure
+from quorate.base.options import NodeOptions
+from quorate.values.elements.changes import ADD, ASSIGN, CLEAR, IF_GREATER, Change
+from quorate.values.elements.elements import EXPIRY, SET, SORTED_SET, score_of
+from quorate.values.requests import PutRequest
+from tests.unit.element_changes import (
+    TIMEOUT_MS,
+    add,
+    assert_equal_copies,
+    behind,
+    change,
+    held,
+    increment,
+    remove,
+    stored,
+)
+from tests.unit.small_cluster import SmallCluster
+
+
+def write_side_by_side(cluster: SmallCluster, node: int, *requests: tuple[Change, ...]) -> list[Any]:
+    """Several requests at once: all but the first wait, and are done as one event."""
+    results: list[Any] = []
+    for changes in requests:
+        cluster.nodes[node].coordinator.put(PutRequest(b"b", b"k", changes=changes), results.append, TIMEOUT_MS)
+    cluster.world.run(100)
+    assert len(results) == len(requests)
+    return results
+
+
+def test_a_second_round_keeps_what_its_coordinator_had_counted() -> None:
+    """The first round had replaced the coordinator's own sum, which no node takes for anything but replaced then."""
+    cluster = SmallCluster()
+    for _ in range(5):
+        change(cluster, 1, increment())
+    behind(cluster, 1, increment())
+    assert change(cluster, 1, increment()) == [7]
+    assert held(cluster, 2) == b"7"
+    assert_equal_copies(cluster)
+
+
+def test_a_second_round_that_refuses_a_change_keeps_what_was_there() -> None:
+    cluster = SmallCluster()
+    change(cluster, 1, Change(ADD, SORTED_SET + b"m", score_of(3.0)))
+    behind(cluster, 1, Change(ADD, SORTED_SET + b"m", score_of(10.0)))
+    assert change(cluster, 1, Change(ASSIGN, SORTED_SET + b"m", score_of(5), IF_GREATER)) == [None]
+    assert held(cluster) == {b"m": 13.0}
+    assert_equal_copies(cluster)
+
+
+def test_a_second_round_keeps_the_expiry_of_a_set_that_the_first_had_emptied() -> None:
+    cluster = SmallCluster()
+    expiry_ms = cluster.ports[1].wall_ms() + 10_000
+    change(cluster, 1, add(b"x"), Change(ASSIGN, EXPIRY, expiry_ms))
+    behind(cluster, 1, add(b"y"))
+    assert change(cluster, 1, remove(b"x")) == [1]
+    assert held(cluster) == {b"y": None}
+    cluster.world.run(10_000)
+    assert held(cluster) is None
+    assert_equal_copies(cluster)
+
+
+def test_a_write_that_is_refused_leaves_what_it_had_cleared() -> None:
+    cluster = SmallCluster(options=NodeOptions(page_fanout=0))
+    change(cluster, 1, *[add(b"%d" % number) for number in range(10)])
+    too_large = (Change(CLEAR, SET), *[add(b"%060000d" % number) for number in range(200)])
+    results = write_side_by_side(cluster, 1, (add(b"a"),), too_large, (add(b"b"),))
+    assert [isinstance(result, Failure) for result in results] == [False, True, False]
+    assert set(held(cluster)) == {b"a", b"b", *[b"%d" % number for number in range(10)]}
+
+
+@pytest.mark.extended
+def test_a_busy_counter_stays_small() -> None:
+    """Three coordinators learn of each other's increments all the time, each in a second round."""
+    cluster = SmallCluster()
+    results: list[Any] = []
+    for _ in range(50):
+        for node in (1, 2, 3):
+            cluster.nodes[node].coordinator.put(
+                PutRequest(b"b", b"k", changes=(increment(),)), results.append, TIMEOUT_MS
+            )
+        cluster.world.run(20)
+    assert not [result for result in results if isinstance(result, Failure)]
+    assert held(cluster) == b"150"
+    assert len(stored(cluster).clock) == 3
+    assert len(stored(cluster).elements) <= 6
+
+
+def test_a_sum_that_peers_could_not_read_is_refused() -> None:
+    """Two nodes cancel each other out, so that the total stays small and each node's part does not."""
+    cluster = SmallCluster()
+    large = 2**63 - 1
+    assert change(cluster, 1, increment(large)) == [large]
+    assert change(cluster, 2, increment(-large)) == [0]
+    assert change(cluster, 1, increment(large)) == Failure("caller", "increment or decrement would overflow")
+    assert change(cluster, 2, increment(5)) == [5]
+    assert held(cluster, 3) == b"5"
+
+
+@pytest.mark.parametrize("gap_ms", range(4))
+def test_an_increment_that_arrives_before_the_value_it_was_added_to(gap_ms: int) -> None:
+    """As after a change of the ring, when writes are sent again. The second round of SET lost its value."""
+    cluster = SmallCluster()
+    results: list[Any] = []
+    cluster.delay_ms = {2: 6, 3: 6}
+    cluster.nodes[1].put(PutRequest(b"b", b"k", b"5"), results.append)
+    cluster.world.run(gap_ms)
+    cluster.delay_ms.clear()
+    cluster.nodes[1].coordinator.put(PutRequest(b"b", b"k", changes=(increment(),)), results.append, TIMEOUT_MS)
+    cluster.world.run(100)
+    assert sorted(result.outcomes for result in results) == [(), (6,)]
+    assert [held(cluster, node) for node in cluster.nodes] == [b"6"] * 3
+
+
+@pytest.mark.parametrize("gap_ms", range(4))
+def test_a_value_that_is_written_again_while_it_is_incremented(gap_ms: int) -> None:
+    """Node 1 has missed a later value, by a clock that is ahead, so that SET goes on as a later event."""
+    cluster = SmallCluster()
+    cluster.ports[2].skew_ms = 1_000
+    cluster.cut(1, 2)
+    cluster.cut(1, 3)
+    cluster.put(2, b"k", b"100")
+    cluster.heal(introduced=True)
+    results: list[Any] = []
+    cluster.nodes[1].put(PutRequest(b"b", b"k", b"5"), results.append)
+    cluster.world.run(gap_ms)
+    cluster.nodes[1].coordinator.put(PutRequest(b"b", b"k", changes=(increment(),)), results.append, TIMEOUT_MS)
+    cluster.world.run(100)
+    assert not [result for result in results if isinstance(result, Failure)]
+    assert [held(cluster, node) for node in cluster.nodes] == [b"6"] * 3

@@ -1,0 +1,178 @@
+"""A put resets counters that its coordinator has missed, and a key has many trees of resets. Records stay small."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.messages import Conflict
+from quorate.dynamo.requests import PutResult
+from quorate.dynamo.ring.buckets import Conflicts
+from quorate.dynamo.versions.record import decode_record
+from quorate.replica.pages.messages import PagesAsk
+from quorate.values.collections import reset_trees
+from quorate.values.crdt.sums import observed_resets_in
+from quorate.values.requests import PutRequest
+from tests.unit.counted_members import SIZE, agree, count, do, forget, intercept, part
+from tests.unit.long_commands import (
+    Longest,
+    coordinated,
+)
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.paged_cluster import client, cluster_of
+
+SET = PutRequest(b"b", b"k", b"text")
+DELETE = PutRequest(b"b", b"k", delete=True, operation=7)
+
+
+def missed(conflicts: Conflicts = "siblings", size: int = 5, **more: Any) -> tuple[MembershipCluster, int, int, int]:
+    """The cluster and the replicas. The second has given each member 50 points, and the third has none."""
+    cluster = cluster_of(conflicts, size, fanout=4, **more)
+    first, second, third = cluster.preference_list(b"k")[0]
+    count(cluster, second, range(SIZE), 50)
+    cluster.world.run(1_000)
+    forget(cluster, third)
+    return cluster, first, second, third
+
+
+def most_resets(cluster: MembershipCluster) -> int:
+    """In a record or in a reply."""
+    told = [len(one.others.marks) for _, _, one in cluster.sent if isinstance(one, Conflict)]
+    return max(told + [len(observed_resets_in(decode_record(body).elements)) for body in cluster.bodies(b"k") if body])
+
+
+def settle(cluster: MembershipCluster) -> None:
+    cluster.heal()
+    for node in cluster.nodes:
+        cluster.get(node, b"k", 3)
+    agree(cluster)
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.sources
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_the_put_and_later_commands_take_short_steps(conflicts: Conflicts, pages_per_turn: Longest):
+    cluster, first, _, third = missed(conflicts)
+    counts = pages_per_turn(cluster)
+    assert isinstance(coordinated(cluster, third, SET), PutResult)
+    assert cluster.counter("puts_in_two_rounds") == 1 and most_resets(cluster) == 0
+    assert [do(cluster, first, one) for one in ("GET", "DEL", "ZINCRBY 1 m7", "ZCARD")] == [b"text", 1, b"1", 1]
+    assert max(counts) < 30  # The two trees have about 400 pages.
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_increments_on_the_other_side_of_a_partition_add_only_themselves(conflicts: Conflicts):
+    cluster, _, second, third = missed(conflicts)
+    part(cluster, second)
+    count(cluster, second, range(100, 400), 3)
+    assert isinstance(coordinated(cluster, third, DELETE), PutResult) and most_resets(cluster) == 0
+    settle(cluster)
+    for node in cluster.nodes:
+        assert [do(cluster, node, one) for one in ("ZCARD", "ZCOUNT 3 3")] == [300, 300]
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.sources
+@pytest.mark.parametrize("continued", [1, 300])
+def test_increments_that_arrive_between_the_rounds_add_only_themselves(continued: int, pages_per_turn: Longest):
+    cluster, _, second, third = missed()
+    part(cluster, second)
+    count(cluster, second, range(continued), 3)
+    cluster.world.run(100)
+    store, key = cluster.nodes[third].storage, cluster.nodes[third].pages(b"b", b"k").key
+    later, fetched = cluster.bodies(b"k")[second - 1], store.pages.fetched
+
+    def after_repair(*wanted: Any) -> Any:
+        for (space, name), page in list(cluster.engines[second].data.items()):
+            if key in name and name != key:
+                cluster.engines[third].data[space, name] = page
+        store.records.merge(key, later, False, False, lambda *_: None, None)
+        counts.append(pages_per_turn(cluster))
+        return fetched(*wanted)
+
+    counts: list[list[int]] = []
+    store.pages.fetched = after_repair
+    assert isinstance(coordinated(cluster, third, DELETE), PutResult)
+    assert max(counts[0]) < 130 and most_resets(cluster) == 0
+    assert [do(cluster, third, one) for one in ("ZCARD", "ZCOUNT 3 3")] == [continued, continued]
+    settle(cluster)
+    assert [do(cluster, second, one) for one in ("ZCARD", "ZCOUNT 3 3")] == [continued, continued]
+
+
+def test_the_different_trees_of_two_replicas_both_become_resets():
+    cluster, first, second, third = missed(size=3)
+    cluster.cut(first, second)
+    for node in (first, second):
+        count(cluster, node, range(SIZE, SIZE + 20), 5)
+    forget(cluster, third)
+    assert isinstance(coordinated(cluster, third, replace(DELETE, w=3)), PutResult)
+    assert len(reset_trees.trees_in(decode_record(cluster.bodies(b"k")[third - 1]).elements)) == 2
+    assert (do(cluster, first, "EXISTS"), most_resets(cluster)) == (0, 0)
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("assigned", [False, True])
+def test_without_the_pages_the_outcome_is_unknown_and_only_a_new_write_resets(assigned: bool):
+    cluster, first, _, third = missed()
+    if assigned:
+        do(cluster, first, "ZADD 1 plain")
+        forget(cluster, third)
+    intercept(cluster, lambda sender, one: not (sender == third and isinstance(one, PagesAsk)))
+    failure = coordinated(cluster, third, DELETE)
+    assert isinstance(failure, Failure) and failure.kind == "unknown"
+    del cluster.transmit
+    cluster.world.run(30_000)
+    settle(cluster)
+    assert do(cluster, third, "ZCOUNT 50 50") == SIZE
+    again = coordinated(cluster, third, replace(DELETE, repeated=True, age_ms=40_000))
+    assert isinstance(again, Failure) and again.kind == "unknown"
+    assert do(cluster, first, "ZCARD") == SIZE + assigned
+    assert isinstance(coordinated(cluster, third, replace(DELETE, operation=DELETE.operation + 1)), PutResult)
+    assert (do(cluster, first, "ZCARD"), most_resets(cluster)) == (0, 0)
+
+
+def test_a_fallback_resets_the_counters_that_another_fallback_holds():
+    cluster = cluster_of("siblings", 5, fanout=4)
+    write_replicas, (one, other) = cluster.preference_list(b"k")
+    part(cluster, write_replicas[0])
+    count(cluster, write_replicas[0], range(20), 5)
+    cluster.heal()
+    for home in write_replicas:
+        cluster.cut(home, one)
+        cluster.cut(home, other)
+    cluster.world.run(5_000)
+    assert isinstance(cluster.put(other, b"k", b"text"), PutResult)
+    assert any(message.held for _, _, message in cluster.sent if isinstance(message, Conflict))
+    settle(cluster)
+    assert (do(cluster, one, "GET"), most_resets(cluster)) == (b"text", 0)
+    assert len(decode_record(cluster.bodies(b"k")[write_replicas[0] - 1]).elements) == 1
+
+
+@pytest.mark.sources
+def test_a_key_with_too_many_trees_refuses_resets_and_changes_nothing(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(reset_trees, "MANY_TREES", 2)
+    monkeypatch.setattr(reset_trees, "TREES_MAX", 4)
+    cluster = cluster_of("siblings", fanout=4)
+    first, second, _ = cluster.preference_list(b"k")[0]
+    for number in range(4):
+        count(cluster, second, range(40), 5)
+        cluster.world.run(50)
+        do(cluster, first, "KV.DEL OP one" if number == 3 else "DEL")
+        assert most_resets(cluster) == 0
+    count(cluster, second, range(40), 5)
+    cluster.world.run(50)
+    redis, before = client(cluster, first), cluster.bodies(b"k")
+    for line in ("DEL", "SET v", "KV.DEL OP two", "EXPIRE 100", "RENAME b:new"):
+        name, *words = line.split()
+        assert str(redis.call(name, "b:k", *words)).startswith("ERR this key keeps"), line
+    assert (cluster.bodies(b"k"), redis.call("EXISTS", "b:new")) == (before, 0)
+    assert do(cluster, first, "ZREMRANGEBYRANK 0 19") == 20 and most_resets(cluster) <= 3
+    cluster.wait(0.5)
+    assert do(cluster, first, "DEL") == 1

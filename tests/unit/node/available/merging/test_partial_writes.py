@@ -1,0 +1,67 @@
+"""Replicas of a large collection get what has changed, and the whole record if they hold another one."""
+
+from __future__ import annotations
+
+from quorate.base.options import NodeOptions
+from quorate.dynamo.quorum.messages import Write
+from quorate.values.crdt.messages import PartialWrite
+from quorate.values.elements.changes import ASSIGN, Change
+from quorate.values.elements.elements import HASH
+from tests.unit.element_changes import add, assert_equal_copies, change, held
+from tests.unit.small_cluster import SmallCluster
+
+MEMBERS = 500
+
+
+def large_set() -> SmallCluster:
+    cluster = SmallCluster(options=NodeOptions(page_fanout=0))
+    assert isinstance(change(cluster, 1, *[add(b"member %04d" % number) for number in range(MEMBERS)]), list)
+    cluster.world.run(100)
+    cluster.sent.clear()
+    return cluster
+
+
+def sent(cluster: SmallCluster, kind: type) -> int:
+    return sum(type(message) is kind for _, _, message in cluster.sent)
+
+
+def test_only_the_new_member_is_sent() -> None:
+    cluster = large_set()
+    for number in range(5):
+        assert change(cluster, 1 + number % 3, add(b"new %d" % number)) == [2]
+        cluster.world.run(100)
+    assert (sent(cluster, PartialWrite), sent(cluster, Write)) == (10, 0)
+    assert len(held(cluster, 2)) == MEMBERS + 5
+    assert_equal_copies(cluster)
+
+
+def test_replicas_that_hold_another_record_get_the_whole_one() -> None:
+    """It counts only then: they refuse the edits, and answer the whole record with what they held beside it."""
+    cluster = large_set()
+    change(cluster, 1, add(b"seen"))
+    cluster.world.run(100)
+    cluster.muted.add(1)  # It wrote last and notices no failure, so it does not read before its next write.
+    change(cluster, 2, add(b"missed"))
+    cluster.muted.clear()
+    cluster.sent.clear()
+    assert change(cluster, 1, add(b"new")) == [2]
+    assert cluster.counter("partial_writes_refused") == 2
+    assert sent(cluster, Write) >= 2
+    assert set(held(cluster, 3)) >= {b"missed", b"new"}
+    assert_equal_copies(cluster)
+
+
+def test_edits_that_do_not_make_the_record_are_refused() -> None:
+    cluster = large_set()
+    change(cluster, 1, Change(ASSIGN, HASH + b"f", b"v"), key=b"other")
+    change(cluster, 1, add(b"new"))
+    found = next(message for _, _, message in cluster.sent if isinstance(message, PartialWrite))
+    cluster.world.run(100)
+    before = cluster.bodies(b"k")
+    stored = cluster.nodes[2].storage.records.read(found.key)
+    assert stored is not None
+    damaged = PartialWrite(9, 1_000, found.ring_version, found.key, ((5, 6, b"x"),), 0, stored[0], found.digest)
+    cluster.nodes[2].on_message(1, damaged, 0.0)
+    cluster.world.run(100)
+    assert cluster.bodies(b"k") == before
+    assert cluster.counter("partial_writes_refused") == 1

@@ -1,0 +1,178 @@
+"""A GETSET that returns increments hands them to one client. Any other GETSET stays always writable."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.dynamo.quorum.messages import ReadReply, Write
+from quorate.net.messages import PeerMessage
+from quorate.node.available.leases.messages import LeaseAsk
+from quorate.node.common.parts.messages import FarWrite
+from tests.unit.redis_cluster import AP, EU, US, Regions, TaggedCluster, hold_back, is_refused, on_key, reply_of, send
+from tests.unit.takes import work_through_faults
+
+DRAINS = ["GETSET @ 0", "SET @ 0 GET", "SET @ 0 GET EX 900", "SET @ 0 KEEPTTL GET"]
+NO_INCREMENTS = [("DEL @", None), ("SET @ a", b"a"), ("SET @ 5", b"5"), ("INCRBY @ 5; SET @ 7", b"7")]
+
+
+def total_of(replies: list[Any]) -> int:
+    return sum(int(one) for one in replies if isinstance(one, bytes))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("drain", DRAINS)
+def test_regions_return_an_increment_once(conflicts: str, drain: str) -> None:
+    cluster = Regions(f"conflicts={conflicts}")
+    for counter, delays_ms in enumerate(((0, 0, 0), (30, 0, 100), (200, 200, 0), (100, 0, 0)), 1):
+        cluster.call(counter, on_key("INCRBY @ 50; wait 500; PING"))
+        replies = cluster.race(*[(ms, node, on_key(drain)) for ms, node in zip(delays_ms, (1, 2, 3), strict=True)])
+        assert sorted(replies) == [b"0", b"0", b"50"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rival", ["GETDEL @", "RENAME @ @to"])
+@pytest.mark.parametrize(("drainer", "other"), [(1, 2), (2, 1), (2, 3), (3, 2)])
+def test_a_read_and_reset_excludes_other_commands_that_take_the_increments(
+    rival: str, drainer: int, other: int
+) -> None:
+    cluster = Regions()
+    for drain_ms, rival_ms in ((0, 0), (0, 30), (30, 0), (150, 0)):
+        cluster.call(1, on_key("DEL @ @to; INCRBY @ 50; wait 500; PING"))
+        replies = cluster.race((drain_ms, drainer, on_key("GETSET @ 0")), (rival_ms, other, on_key(rival)))
+        assert not any(isinstance(one, Exception) for one in replies), replies
+        assert total_of([*[one for one in replies if one != b"OK"], *cluster.call(1, on_key("MGET @ @to"))]) == 50
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_busy_readers_in_all_regions_count_exactly_and_hold_up_no_increment(conflicts: str) -> None:
+    cluster = Regions(f"conflicts={conflicts}")
+    lines = {node: on_key([*DRAINS, "GETDEL @"][node % 5]) for node in cluster.nodes}
+    drainers = {node: send(cluster, node, line) for node, line in lines.items()}
+    drained: list[Any] = []
+    for step in range(27):
+        counter = send(cluster, 1 + step % 9, on_key("INCRBY @ 7"))
+        cluster.world.run(60)
+        assert isinstance(counter.replies()[0], int)
+        for node, session in drainers.items():
+            if replies := session.replies():
+                drained += replies
+                drainers[node] = send(cluster, node, lines[node])
+    drained += [reply_of(cluster, session) for session in drainers.values()]
+    assert all(str(one).startswith("OVERLOADED") for one in drained if isinstance(one, Exception)), drained
+    assert total_of([*drained, cluster.call(1, on_key("wait 2000; GET @"))]) == 7 * 27
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww r=1 w=1"])
+@pytest.mark.parametrize("drain", DRAINS)
+def test_only_the_side_with_a_majority_resets(properties: str, drain: str) -> None:
+    cluster = TaggedCluster(properties)
+    cluster.call(cluster.first, on_key("INCRBY @ 50; wait 10; PING"))
+    cluster.part(cluster.first, cluster.fallback)
+    refusal = cluster.call(cluster.first, on_key(drain))
+    assert is_refused(refusal) and "SET" in str(refusal)
+    assert str(cluster.call(cluster.fallback, on_key(drain))).startswith("UNAVAILABLE")
+    assert cluster.call(cluster.first, on_key("INCR @")) == 51
+    assert cluster.call(cluster.second, on_key(drain)) == b"50"
+    cluster.heal()
+    assert cluster.call(cluster.first, on_key(f"wait 1000; {drain}")) == b"1"
+
+
+@pytest.mark.extended
+def test_a_read_and_reset_that_has_its_lease_but_cannot_read_a_majority_is_refused() -> None:
+    cluster = TaggedCluster("r=1 w=1")
+    cluster.call(cluster.first, on_key("INCRBY @ 50; wait 10; PING"))
+    hold_back(cluster, cluster.second, Write)
+    cluster.part(cluster.first)
+    assert cluster.call(cluster.second, on_key("INCR @")) == 51
+    for node in set(cluster.nodes) - {cluster.first}:
+        hold_back(cluster, node, (ReadReply, Write))
+    cluster.heal()
+    assert str(cluster.call(cluster.first, on_key("GETSET @ 0"))).startswith("UNAVAILABLE")
+
+
+@pytest.mark.extended
+def test_a_region_that_is_cut_off_refuses_a_read_and_reset_and_accepts_a_set() -> None:
+    cluster = Regions()
+    cluster.call(1, on_key("INCRBY @ 50; wait 500; PING"))
+    cluster.part(*US)
+    refusal = cluster.call(2, on_key("GETSET @ 0"))
+    assert is_refused(refusal) and "in eu" in str(refusal) and "SET" in str(refusal)
+    assert cluster.call(2, on_key("GET @")) == b"50"
+    assert cluster.call(3, on_key("GETSET @ 0")) == b"50"
+    assert cluster.call(2, on_key("SET @ 0 KEEPTTL; INCR @; SET @ 0; GETSET @ 0")) == b"0"
+
+
+@pytest.mark.parametrize(("creation", "old"), NO_INCREMENTS)
+def test_without_increments_a_minority_exchanges_the_value(creation: str, old: bytes | None) -> None:
+    cluster = TaggedCluster()
+    cluster.call(cluster.first, on_key(f"{creation}; wait 10; PING"))
+    cluster.part(cluster.first, cluster.fallback)
+    assert cluster.call(cluster.first, on_key("GETSET @ new")) == old
+
+
+@pytest.mark.extended
+def test_without_increments_a_getset_stays_in_its_region() -> None:
+    cluster = Regions()
+
+    def assert_local(old: bytes | None) -> None:
+        cluster.world.run(1_000)
+        cluster.sent.clear()
+        client = send(cluster, AP[0], on_key("GETSET @ new"))
+        cluster.world.run(30)
+        assert client.replies() == [old]
+        asks = [(target, message.id) for _, target, message in cluster.sent if isinstance(message, LeaseAsk)]
+        assert {target for target, _ in asks} <= set(AP) and len({number for _, number in asks}) == 1
+        cluster.world.run(1_000)
+
+    for creation, old in [*NO_INCREMENTS, ("INCRBY @ 5; PEXPIRE @ 500", None)]:
+        cluster.call(EU[0], on_key(f"wait 1000; DEL @; {creation}"))
+        assert_local(old)
+    cluster.call(EU[0], on_key("DEL @; wait 1000; PING"))
+    cluster.race((0, EU[0], on_key("INCR @")), (0, US[0], on_key("SET @ text")))
+    assert_local(b"text")
+
+
+@pytest.mark.extended
+def test_a_read_and_reset_leaves_the_first_region_a_completion_record_for_a_getdel_in_doubt() -> None:
+    cluster = Regions()
+    cluster.call(EU[0], on_key("INCRBY @ 5; wait 500; PING"))
+    transmit = cluster.transmit
+
+    def keep_in_region(sender: int, target: int, message: PeerMessage) -> None:
+        if not (sender in US and target not in US and isinstance(message, (FarWrite, Write))):
+            transmit(sender, target, message)
+
+    cluster.transmit = keep_in_region
+    cluster.call(US[0], on_key("INCRBY @ 20"))
+    client = send(cluster, US[0], on_key("GETDEL @"))
+    cluster.world.run(190)
+    cluster.part(*US)
+    cluster.transmit = transmit
+    assert cluster.call(AP[0], on_key("wait 3000; INCR @; GETSET @ 0")) == b"6"
+    cluster.heal()
+    assert reply_of(cluster, client) == b"20" and cluster.counter("takes_in_doubt")
+
+
+@pytest.mark.extended
+def test_a_read_and_reset_that_the_first_region_has_not_stored_is_unknown() -> None:
+    cluster = Regions()
+    cluster.call(2, on_key("INCRBY @ 5; wait 500; PING"))
+    cluster.world.at(200, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])
+    assert str(cluster.call(2, on_key("GETSET @ 0"))).startswith("UNKNOWN")
+    assert cluster.call(2, on_key("GET @")) == b"0"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("layout", [TaggedCluster, Regions])
+def test_no_increment_is_reset_twice_through_random_faults(layout: type[TaggedCluster], seed: int) -> None:
+    cluster = layout()
+    replies = work_through_faults(cluster, seed, "GETSET @ 0")
+    drained = total_of([*replies, cluster.call(1, on_key("GET @"))])
+    done, unknown = sum(isinstance(one, int) for one in replies), sum("UNKNOWN" in str(one) for one in replies)
+    assert 0 < drained <= 7 * (done + unknown)

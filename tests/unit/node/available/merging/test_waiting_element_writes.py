@@ -1,0 +1,112 @@
+"""Writes of one typed value that wait for each other."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.base.failure import Failure
+from quorate.values.elements.changes import ADD, ADDED, ASSIGN, IF_ABSENT, REMOVE, Change
+from quorate.values.elements.elements import HASH, SET
+from quorate.values.requests import PutRequest
+from tests.unit.element_changes import TIMEOUT_MS, add, behind, change, field, held, increment
+from tests.unit.small_cluster import SmallCluster
+
+
+def test_a_write_that_waits_for_another_is_answered_within_its_own_time() -> None:
+    cluster = SmallCluster()
+    change(cluster, 1, increment(0), key=b"c")  # The next increments need no read.
+    cluster.muted |= {2, 3}
+    answers: dict[int, Any] = {}
+    for timeout_ms in (300, 2_000, 600, 100):
+        request = PutRequest(b"b", b"c", changes=(increment(),))
+        cluster.nodes[1].coordinator.put(
+            request, lambda result, timeout_ms=timeout_ms: answers.update({timeout_ms: result}), timeout_ms
+        )
+    cluster.world.run(130)
+    assert {timeout_ms: answer.kind for timeout_ms, answer in answers.items()} == {100: "unavailable"}, "never begun"
+    cluster.world.run(500)
+    assert {timeout_ms: answer.kind for timeout_ms, answer in answers.items() if timeout_ms > 100} == {
+        300: "unknown",
+        600: "unknown",
+    }
+    cluster.muted.clear()
+    cluster.world.run(1_500)
+    assert change(cluster, 1, increment(), key=b"c") == [4], "the write that was not begun does not count"
+    assert len(answers) == 4
+
+
+def test_a_waiting_write_does_not_begin_after_a_pause_beyond_its_time_limit() -> None:
+    cluster = SmallCluster()
+    change(cluster, 1, increment(0), key=b"c")
+    answers: list[Any] = []
+    for _ in range(2):
+        cluster.nodes[1].coordinator.put(PutRequest(b"b", b"c", changes=(increment(),)), answers.append, 1_000)
+    clock = cluster.ports[1]
+    running = clock.monotonic_ms
+    clock.monotonic_ms = lambda: running() + 10_000  # No timer has fired meanwhile.
+    cluster.world.run(20)
+    assert answers[1].kind == "unavailable"
+    assert change(cluster, 1, increment(), key=b"c") == [2]
+
+
+@pytest.mark.parametrize("gap_ms", range(1, 5))
+def test_what_was_written_before_counts_although_others_write_meanwhile(gap_ms: int) -> None:
+    """Node 1 has missed that the lock was taken and the job done; and while it writes, another node does, too."""
+    cluster = SmallCluster()
+    change(cluster, 1, field(b"job", b"open"))
+    behind(cluster, 1, field(b"lock", b"theirs"), Change(REMOVE, HASH + b"job"))
+    cluster.delay_ms = {1: 5}
+    results: list[Any] = []
+    wanted = (Change(ASSIGN, HASH + b"lock", b"mine", IF_ABSENT), Change(REMOVE, HASH + b"job"), field(b"lock", b"x"))
+    cluster.nodes[1].coordinator.put(PutRequest(b"b", b"k", changes=wanted[:1]), results.append, TIMEOUT_MS)
+    cluster.world.run(gap_ms)
+    cluster.nodes[2].coordinator.put(
+        PutRequest(b"b", b"k", changes=(field(b"other", b""),)), results.append, TIMEOUT_MS
+    )
+    cluster.world.run(100)
+    assert [result.outcomes for result in results] == [(ADDED,), (None,)]
+    assert held(cluster) == {b"lock": b"theirs", b"other": b""}
+
+
+def test_a_write_that_fails_by_a_bug_does_not_hold_up_the_others() -> None:
+    """A reply that cannot be given, and a change that no client sends."""
+    cluster = SmallCluster()
+
+    def bug(result: Any) -> None:
+        raise ZeroDivisionError
+
+    with pytest.raises(ZeroDivisionError):
+        cluster.nodes[1].coordinator.put(PutRequest(b"b", b"k", changes=(field(b"a", b"1"),)), bug, TIMEOUT_MS)
+        cluster.world.run(100)
+    assert change(cluster, 1, field(b"b", b"2")) == [ADDED]
+    with pytest.raises(AssertionError):
+        cluster.nodes[1].coordinator.put(
+            PutRequest(b"b", b"k", changes=(Change(ADD, HASH + b"a", b"text"),)), print, TIMEOUT_MS
+        )
+    assert change(cluster, 1, field(b"c", b"3")) == [ADDED]
+
+
+@pytest.mark.parametrize("w", [1, 2, 3])
+def test_nothing_to_do_is_only_said_of_what_w_nodes_hold(w: int) -> None:
+    """The first addition was stored on one node alone, and its client asks again: what it is told must last."""
+    cluster = SmallCluster()
+    change(cluster, 1, add(b"n"))
+    cluster.world.run(10)
+    cluster.muted |= {2, 3}
+    answer = change(cluster, 1, add(b"m"), timeout_ms=300, w=3)
+    assert isinstance(answer, Failure) and answer.kind == "unknown"
+    cluster.muted.clear()
+    assert change(cluster, 1, Change(ASSIGN, SET + b"m", None, IF_ABSENT), w=w) == [None]
+    bodies = cluster.bodies(b"k")
+    assert bodies.count(bodies[0]) >= w
+
+
+def test_a_clock_that_is_ahead_does_not_make_an_earlier_value_a_later_one() -> None:
+    cluster = SmallCluster()
+    change(cluster, 1, field(b"other", b""))
+    cluster.ports[2].skew_ms = 500
+    behind(cluster, 1, field(b"lock", b"theirs"))
+    assert change(cluster, 1, Change(ASSIGN, HASH + b"lock", b"mine", IF_ABSENT)) == [None]
+    assert held(cluster) == {b"lock": b"theirs", b"other": b""}

@@ -1,0 +1,361 @@
+"""Clusters whose members are 1, 40 and 150 ms apart: far is not sick, and near replicas are asked first."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Mapping
+from typing import Any
+
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from quorate.base.failure import Failure
+from quorate.base.options import NodeOptions
+from quorate.dynamo.gossip.failure_detector import (
+    DISTANCE_WINDOW_MS,
+    DISTANT_PROBE_INTERVAL_MS,
+    SLOW_MS,
+    TICK_INTERVAL_MS,
+    FailureDetector,
+)
+from quorate.dynamo.gossip.messages import Probe
+from quorate.dynamo.gossip.silence import SILENT_MS
+from quorate.dynamo.quorum.messages import Read
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.interface.store import Admin
+from quorate.net.requests import TICK_MS
+from quorate.replica.registers.messages import Accept
+from quorate.values.requests import PutRequest
+from tests.sampling import examples
+from tests.unit.element_changes import increment_through
+from tests.unit.small_cluster import SmallCluster
+
+REGIONS = {1: "eu", 2: "eu", 3: "eu", 4: "us", 5: "us", 6: "ap", 7: "ap"}
+FAR_AWAY = {2: 0.3, 3: 0.5, 4: 80.0, 5: 81.0, 6: 82.0, 7: 300.0, 8: 301.0, 9: 302.0}
+"""Peer → how long its answers take."""
+
+
+def detector_at(latencies_ms: Mapping[int, float], answers: int = 100) -> FailureDetector:
+    detector = FailureDetector()
+    for peer in latencies_ms:
+        detector.on_connected(peer, 0.0)
+    answer(detector, latencies_ms, answers)
+    detector.tick(0.0)
+    return detector
+
+
+def answer(detector: FailureDetector, latencies_ms: Mapping[int, float], answers: int = 1) -> None:
+    for _ in range(answers):
+        for peer, latency_ms in latencies_ms.items():
+            detector.on_answer(peer, latency_ms)
+
+
+# --- the distance ---
+
+
+@pytest.mark.extended
+@examples(30)
+@given(st.lists(st.floats(0.1, 400.0), min_size=1, max_size=12), st.floats(1.0, 1.2), st.randoms())
+@example([10.0, 1.0], 1.2, random.Random(1))
+def test_no_peer_is_unwell_for_being_far(distances_ms: list[float], jitter: float, draws: random.Random) -> None:
+    latencies_ms = {2 + index: distance_ms for index, distance_ms in enumerate(distances_ms)}
+    detector = detector_at(latencies_ms)
+    for peer, distance_ms in latencies_ms.items():
+        for _ in range(20):
+            detector.on_answer(peer, distance_ms * draws.uniform(1.0, jitter))
+    detector.tick(100.0)
+    assert detector.slow == {}
+    detector.judge_silence(latencies_ms, 100.0)
+    assert detector.silent == {}
+
+
+def test_clear_differences_of_distance_alone_decide_the_order() -> None:
+    assert detector_at({2: 0.1, 3: 0.5, 4: 2.0}).farther == {}, "a fraction of a millisecond, or one or two"
+    assert detector_at({2: 40.0, 3: 79.0}).farther == {}, "less than twice as far"
+    assert detector_at(FAR_AWAY).farther == {4: 1, 5: 1, 6: 1, 7: 2, 8: 2, 9: 2}
+
+
+def test_load_moves_no_near_peer_away() -> None:
+    """Nothing is answered at once then, and the fastest answers of a while differ by chance."""
+    detector = detector_at({2: 0.5, 3: 0.5, 4: 0.5})
+    for turn in range(1, 100):
+        fastest_ms = {2: 1.0, 3: 9.0, 4: 21.0}
+        answer(detector, fastest_ms)
+        answer(detector, dict.fromkeys(fastest_ms, 50.0), 20)
+        detector.tick(turn * DISTANCE_WINDOW_MS / 10)
+        assert detector.farther == {}
+
+
+def test_a_path_that_becomes_shorter_is_noticed_at_once_and_one_that_becomes_longer_after_a_while() -> None:
+    detector = detector_at({2: 0.5, 3: 0.5, 4: 0.5, 5: 80.0})
+    longer = {2: 0.5, 3: 0.5, 4: SLOW_MS + 50, 5: 0.5}
+    answer(detector, longer)
+    detector.tick(TICK_INTERVAL_MS)
+    assert detector.farther == {4: 1}
+    assert detector.slow == {4: True}
+    now_ms = TICK_INTERVAL_MS
+    while now_ms < 2 * DISTANCE_WINDOW_MS + TICK_INTERVAL_MS:
+        now_ms += TICK_INTERVAL_MS
+        answer(detector, longer)
+        if 4 not in detector.distant:
+            detector.on_timeout(4, 100.0, now_ms)
+            assert 4 in detector.suspects or now_ms < 10_000
+        detector.tick(now_ms)
+    assert list(detector.distant) == [4]
+    answer(detector, longer)
+    assert (detector.slow, detector.suspects, detector.farther) == ({}, {}, {4: 1})
+
+
+def test_the_distance_of_a_peer_without_traffic_is_kept_and_probed() -> None:
+    detector = detector_at(FAR_AWAY)
+    probed = [detector.due_probes(now_ms) for now_ms in (DISTANT_PROBE_INTERVAL_MS - 1, DISTANT_PROBE_INTERVAL_MS)]
+    assert probed == [[], [4, 5, 6, 7, 8, 9]], "reads avoid them"
+    before = dict(detector.farther)
+    for turn in range(5):
+        detector.tick(turn * DISTANCE_WINDOW_MS)
+    assert detector.farther == before
+
+
+# --- who is unwell in a cluster whose members are mostly far away ---
+
+
+@pytest.mark.parametrize("far", [{}, {4: 80.0, 5: 81.0, 6: 300.0, 7: 301.0}])
+def test_a_near_peer_that_begins_to_take_100_ms_is_found_after_as_many_answers_as_ever(far: dict[int, float]) -> None:
+    detector = detector_at({2: 1.0, 3: 1.0} | far)
+    answers = 0
+    while not detector.slow:
+        answers += 1
+        answer(detector, {2: 1.0, 3: 100.0} | far)
+        detector.tick(TICK_INTERVAL_MS * answers)
+    assert list(detector.slow) == [3]
+    assert answers <= 3
+
+
+def test_a_slow_peer_is_asked_before_those_that_are_farther_than_it_is_slow() -> None:
+    detector = detector_at({2: 1.0, 3: 1.0, 4: 80.0, 5: 300.0})
+    answer(detector, {2: 1.0, 3: 150.0}, 200)
+    detector.tick(TICK_INTERVAL_MS)
+    assert sorted(detector.farther, key=detector.farther.__getitem__) == [4, 3, 5]
+
+
+@pytest.mark.parametrize(
+    ("silent", "judged"),
+    [
+        ([2], [2]),
+        ([2, 3], []),
+        ([7], [7]),
+        ([4, 5, 6, 7, 8, 9], [4, 5, 6, 7, 8, 9]),
+        ([2, 4, 5, 6, 7, 8, 9], [2, 4, 5, 6, 7, 8, 9]),
+    ],
+)
+def test_the_near_peers_show_whether_this_node_hears_anything(silent: list[int], judged: list[int]) -> None:
+    detector = detector_at(FAR_AWAY)
+    quiet_ms = {peer: 1.25 * FAR_AWAY[peer] + SILENT_MS for peer in silent}
+    assert detector.judge_silence(quiet_ms, 1_000.0) == judged
+
+
+def test_a_single_near_peer_shows_nothing_of_this_node_and_its_silence_is_judged_with_all_others() -> None:
+    detector = detector_at({2: 0.3, 3: 80.0, 4: 300.0})
+    assert detector.judge_silence({2: 30.0}, 1_000.0) == [2]
+
+
+# --- on whole nodes ---
+
+
+def far_apart(places: dict[int, str] = REGIONS) -> SmallCluster:
+    return SmallCluster(len(places), places=places)
+
+
+def reads_asked(cluster: SmallCluster, reader: int) -> list[int]:
+    return [target for sender, target, message in cluster.sent if sender == reader and isinstance(message, Read)]
+
+
+def opinions(cluster: SmallCluster, number: int) -> dict[str, list[int]]:
+    """Those of a node's opinions that say that something is wrong."""
+    detector = cluster.nodes[number].peers.detector
+    found = {"suspects": detector.suspects, "slow": detector.slow, "silent": detector.silent}
+    return {name: list(peers) for name, peers in found.items() if peers}
+
+
+@pytest.mark.slow
+def test_far_members_are_not_taken_for_sick() -> None:
+    cluster = far_apart()
+    for round_ in range(40):
+        for number in cluster.nodes:
+            assert isinstance(cluster.put(number, b"k%d" % round_, b"v"), PutResult)
+            assert isinstance(cluster.get(number, b"k%d" % round_), GetResult)
+            for other in cluster.nodes:
+                assert opinions(cluster, other) == {}, f"of {other} in round {round_}"
+    assert [cluster.counter(name) for name in ("reads_hedged", "reads_around_silence")] == [0, 0]
+
+
+@pytest.mark.parametrize("places", [{1: "eu", 2: "eu", 3: "us"}, {1: "eu", 2: "us", 3: "ap"}])
+def test_near_replicas_are_read_first(places: dict[int, str]) -> None:
+    cluster = far_apart(places)
+    cluster.put(1, b"k", b"v", w=3)
+    cluster.world.run(1_000)
+    cluster.sent.clear()
+    for _ in range(20):
+        assert isinstance(cluster.get(1, b"k"), GetResult)
+    assert reads_asked(cluster, 1) == [2] * 20
+
+
+def test_a_near_replica_that_stops_is_found_as_quickly_as_if_all_were_near() -> None:
+    cluster = far_apart({1: "eu", 2: "eu", 3: "us", 4: "ap", 5: "ap"})
+    key = next(
+        key for key in [b"k%d" % index for index in range(99)] if {*cluster.preference_list(key)[0]} == {1, 2, 3}
+    )
+    cluster.put(1, key, b"v", w=3)
+    cluster.world.run(1_000)
+    cluster.muted = {2}
+    begin_ms = cluster.world.now_ms
+    assert isinstance(cluster.get(1, key), GetResult)
+    assert cluster.world.now_ms - begin_ms < SILENT_MS + 30 + 80
+    assert opinions(cluster, 1) == {"silent": [2]}
+
+
+@pytest.mark.extended
+def test_distant_peers_are_probed_without_traffic() -> None:
+    cluster = far_apart()
+    cluster.sent.clear()
+    cluster.world.run(10 * DISTANT_PROBE_INTERVAL_MS)
+    probed = [target for sender, target, message in cluster.sent if sender == 1 and isinstance(message, Probe)]
+    assert sorted(probed) == [4] * 10 + [5] * 10 + [6] * 10 + [7] * 10
+
+
+@pytest.mark.extended
+def test_a_bucket_can_be_changed_at_that_distance() -> None:
+    cluster = far_apart()
+    replies: list[Admin | Failure] = []
+    cluster.nodes[6].set_bucket(b"b", {"n": "3", "w": "3"}, replies.append)
+    cluster.world.run(4_000)
+    result = replies[0]
+    assert isinstance(result, Admin), result
+    assert result.document["w"] == 3, "it does not just say what the bucket becomes"
+
+
+def test_the_status_has_reports_of_all_members() -> None:
+    cluster = far_apart()
+    for number in cluster.nodes:
+        result = cluster.call(cluster.nodes[number].status)
+        assert isinstance(result, Admin)
+        assert [member["report"]["state"] for member in result.document["members"]] == ["up"] * len(REGIONS)
+
+
+def test_all_nodes_hand_a_put_to_the_same_replica_wherever_they_are() -> None:
+    """Two that write one key without conflicts at the same time would hinder each other."""
+    together = BucketProperties(conflicts="none", strict=True, regions="eu,us")
+    cluster = SmallCluster(6, defaults=together, regions=("eu", "us"))
+    cluster.delay_ms = {2: 100, 4: 100, 6: 100}
+    for number in (1, 2, 3, 4, 5, 6) * 3:
+        assert isinstance(cluster.put(number, b"key", b"from %d" % number), PutResult)
+    proposers = {sender for sender, _, message in cluster.sent if isinstance(message, Accept)}
+    assert len(proposers) == 1
+
+
+def test_changes_of_a_key_still_go_through_one_replica() -> None:
+    """Else two clients could get the same number."""
+    first = SmallCluster().preference_list(b"k")[0][0]
+    cluster = far_apart({1: "eu", 2: "eu", 3: "eu"} | {first: "us"})
+    cluster.world.run(1_000)
+    assert sorted(increment_through(cluster, *[1, 2, 3] * 5)) == list(range(1, 16))
+    assert cluster.counter("cell_writes_in_two_rounds") == 0
+
+
+@pytest.mark.slow
+def test_a_neighbour_that_waits_for_other_regions_is_not_taken_for_slow() -> None:
+    """With `w=each`, a put that is handed to a replica nearby comes back when the farthest region has it."""
+    places = {number: "ap" if number % 2 else "eu" for number in range(1, 11)}
+    cluster = SmallCluster(10, defaults=BucketProperties(every_region=True), regions=("ap", "eu"), places=places)
+    for index in range(100):
+        for number in (1, 2):
+            assert isinstance(cluster.put(number, b"k%d" % index, b"v"), PutResult)
+            assert opinions(cluster, number) == {}, f"after {index} puts"
+    assert cluster.counter("forwards") > 20
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bucket", [{"every_region": True}, {"conflicts": "none", "strict": True, "regions": "ap,eu"}])
+def test_a_node_whose_requests_wait_for_other_regions_is_not_taken_for_overloaded(bucket: dict[str, Any]) -> None:
+    places = {number: "ap" if number % 2 else "eu" for number in range(1, 7)}
+    cluster = SmallCluster(6, defaults=BucketProperties(**bucket), regions=("ap", "eu"), places=places)
+    replies: list[PutResult | Failure] = []
+    for index in range(1_000):
+        cluster.nodes[1].put(PutRequest(b"b", b"k%d" % index, b"v"), replies.append)
+        cluster.world.run(1)
+    cluster.world.run(1_000)
+    assert {type(reply) for reply in replies} == {PutResult}
+    limits = {node.load.concurrency.limit for node in cluster.nodes.values()}
+    assert limits == {NodeOptions().in_flight_requests_max}
+
+
+def test_the_first_write_of_a_distant_group_ends_within_the_time_limit() -> None:
+    """It is forwarded to a voter that must take over, load the key and replicate, at 300 ms for each round trip."""
+    places = {number: "ap" if number % 2 else "eu" for number in range(1, 7)}
+    together = BucketProperties(conflicts="none", strict=True, regions="ap,eu")
+    cluster = SmallCluster(6, defaults=together, regions=("ap", "eu"), places=places)
+    assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
+    assert [cluster.counter(name) for name in ("forwards", "group_takeovers", "group_loads")] == [1, 1, 1]
+
+
+@pytest.mark.slow
+def test_the_second_phase_of_a_write_without_conflicts_is_not_measured_from_the_first() -> None:
+    places = {number: "ap" if number % 2 else "eu" for number in range(1, 7)}
+    together = BucketProperties(conflicts="none", strict=True, regions="ap,eu")
+    cluster = SmallCluster(6, defaults=together, regions=("ap", "eu"), places=places)
+    for index in range(60):
+        assert isinstance(cluster.put(1, b"k%d" % index, b"v"), PutResult)
+        assert [opinions(cluster, number) for number in cluster.nodes] == [{}] * 6, f"after {index} puts"
+
+
+@pytest.mark.slow
+def test_two_far_apart_that_write_the_same_key_without_conflicts_let_each_other_finish() -> None:
+    """Each goes on for itself, as when they do not reach each other for a while."""
+    places = {number: "ap" if number % 2 else "eu" for number in range(1, 7)}
+    together = BucketProperties(conflicts="none", strict=True, regions="ap,eu")
+    cluster = SmallCluster(6, defaults=together, regions=("ap", "eu"), places=places)
+    draw = random.Random(26).randrange
+    results: list[PutResult | Failure] = []
+    for ports in cluster.ports.values():
+        ports.below = draw  # type: ignore[method-assign]
+    for _ in range(10):
+        for number in (1, 2):
+            cluster.nodes[number].coordinator.put(PutRequest(b"b", b"k", b"v"), results.append, remaining_ms=4_000)
+        cluster.world.run(4_100)
+    assert [result for result in results if isinstance(result, Failure)] == []
+
+
+def late_read(places: dict[int, str], late: int) -> tuple[SmallCluster, float]:
+    """A get at node 1 while one replica is late and not silent; (the cluster, when the get began)."""
+    cluster = far_apart(places)
+    cluster.put(1, b"k", b"v", w=3)
+    cluster.world.run(3_000)
+    cluster.muted, cluster.talking = {late}, set(cluster.nodes)
+    cluster.nodes[1].load.read_latency.estimate_ms = 1.0
+    cluster.sent.clear()
+    cluster.nodes[1].get(GetRequest(b"b", b"k", 2), lambda result: None)
+    return cluster, cluster.world.now_ms
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(
+    ("places", "after_ms"),
+    [
+        ({1: "eu", 2: "eu", 3: "eu"}, 1),
+        ({1: "eu", 2: "eu", 3: "us"}, 1.25 * 80),
+        ({1: "eu", 2: "eu", 3: "ap"}, 100),
+        ({1: "eu", 2: "us", 3: "us"}, 1.25 * 80),
+        ({1: "us", 2: "eu", 3: "ap"}, 1.25 * 150),
+    ],
+)
+def test_a_read_asks_one_more_replica_when_it_may_help(places: dict[int, str], after_ms: float) -> None:
+    """After as long as the one it waits for may take, and as long as the other would; or when it is overdue."""
+    cluster, began_ms = late_read(places, late=2)
+    first = reads_asked(cluster, 1)
+    if first != [2]:  # It was the turn of the other one, which is as near.
+        cluster, began_ms = late_read(places, late=first[0])
+    while len(reads_asked(cluster, 1)) < 2:
+        cluster.world.run(1)
+    assert after_ms <= cluster.world.now_ms - began_ms <= after_ms + 2 * TICK_MS + 2

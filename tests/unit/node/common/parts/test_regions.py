@@ -1,0 +1,282 @@
+"""Several regions: each serves its clients by itself, and gets the writes of the others a little later."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from quorate.base.failure import Failure
+from quorate.base.options import NodeOptions
+from quorate.dynamo.quorum.messages import WriteReply
+from quorate.dynamo.requests import PutResult
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.metadata.placement.joint import JointPlacements
+from quorate.net.messages import Status
+from quorate.node.common.parts.cross_region import _PassedOn
+from quorate.node.common.parts.messages import FarWrite
+from tests.unit.bootstrap_cluster import fill_disks
+from tests.unit.small_cluster import SmallCluster
+
+EU, US, AP = (1, 4, 7), (2, 5, 8), (3, 6, 9)
+NAMES = ("eu", "us", "ap")
+
+
+def cluster(**how: object) -> SmallCluster:
+    """Nine nodes in three regions."""
+    return SmallCluster(9, regions=NAMES, **how)  # type: ignore[arg-type]
+
+
+def cut_off(nodes: SmallCluster, region: tuple[int, ...]) -> None:
+    for one in region:
+        for other in nodes.nodes:
+            if other not in region:
+                nodes.cut(one, other)
+
+
+def all_replicas(nodes: SmallCluster, key: bytes) -> list[int]:
+    """Who holds it."""
+    return [number for number, body in zip(nodes.nodes, nodes.bodies(key), strict=True) if body is not None]
+
+
+def same_everywhere(nodes: SmallCluster, key: bytes) -> bool:
+    bodies = nodes.bodies(key)
+    return None not in bodies and len(set(bodies)) == 1
+
+
+def test_each_region_keeps_all_copies() -> None:
+    nodes = cluster()
+    for name, region in zip(NAMES, (EU, US, AP), strict=True):
+        placements = JointPlacements(nodes.ring, name)
+        for partition in range(nodes.ring.partitions):
+            found = placements.of(partition, 3)
+            assert sorted(found.read_replicas) == sorted(region)
+            assert sorted(map(sorted, found.far)) == sorted(map(sorted, {EU, US, AP} - {region}))
+            assert sorted(found.all_replicas) == list(range(1, 10))
+
+
+def test_a_write_goes_once_to_each_other_region_and_is_passed_on_there() -> None:
+    nodes = cluster()
+    assert isinstance(nodes.put(EU[0], b"key", b"value"), PutResult)
+    nodes.world.run(10)
+    far = [(sender, target) for sender, target, message in nodes.sent if isinstance(message, FarWrite)]
+    assert len(far) == 2 and {target in US for _, target in far} == {True, False}
+    assert same_everywhere(nodes, b"key")
+    assert nodes.values(US[2], b"key") == [b"value"]
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("region", [US, EU])
+def test_a_region_that_is_cut_off_goes_on_and_converges(region: tuple[int, ...]) -> None:
+    nodes = cluster()
+    nodes.put(1, b"old", b"before")
+    nodes.world.run(10)
+    cut_off(nodes, region)
+    for number in (*EU, *US, *AP):
+        assert isinstance(nodes.put(number, b"key%d" % number, b"value"), PutResult)
+        assert nodes.values(number, b"old") == [b"before"]
+    assert isinstance(nodes.put(EU[0], b"both", b"here"), PutResult)
+    assert isinstance(nodes.put(US[0], b"both", b"there"), PutResult)
+    nodes.heal()
+    nodes.world.run(10_000)
+    for number in (*EU, *US, *AP):
+        assert same_everywhere(nodes, b"key%d" % number)
+    assert sorted(nodes.values(AP[0], b"both")) == [b"here", b"there"]
+    assert same_everywhere(nodes, b"both")
+    assert nodes.hints() == {}
+
+
+def test_with_w_each_a_write_waits_for_all_regions() -> None:
+    nodes = cluster(defaults=BucketProperties(every_region=True))
+    assert isinstance(nodes.put(EU[0], b"key", b"value"), PutResult)
+    for region in (EU, US, AP):
+        assert len({*all_replicas(nodes, b"key")} & {*region}) > 1
+    cut_off(nodes, US)
+    refused = nodes.put(EU[0], b"key", b"later")
+    assert isinstance(refused, Failure) and refused.kind == "unavailable" and "us cannot be reached" in refused.message
+    assert nodes.values(EU[0], b"key") == [b"value"]
+
+
+def test_with_w_each_replicas_before_and_after_a_plan_count_in_other_regions() -> None:
+    """Of the replicas that are read, and not only one of them and two that are new."""
+    said: list[Status] = []
+    far = SimpleNamespace(
+        ports=SimpleNamespace(
+            number=1, transport=SimpleNamespace(send=lambda target, message: said.append(message.status))
+        ),
+        peers=SimpleNamespace(requests=SimpleNamespace(open=lambda *_: 7, close=lambda _: None)),
+        read_only_mode=SimpleNamespace(reason=""),
+    )
+    placement = SimpleNamespace(sides=((1, 2, 3), (1, 4, 5)), neighbours=(2, 3, 4, 5))
+    bucket = SimpleNamespace(w=2, flags=0, needed=lambda w, placement: (2, 2))
+    passed_on = _PassedOn(far, 9, FarWrite(1, 1_000, 1, b"key", b"", 0), bucket, placement)  # type: ignore[arg-type]
+    passed_on.on_committed(True)
+    for member in (4, 5):
+        passed_on.on_reply(member, WriteReply(7, Status.OK))
+    assert said == []
+    passed_on.on_reply(3, WriteReply(7, Status.OK))
+    assert said == [Status.OK]
+
+
+@pytest.mark.extended
+def test_a_region_that_falls_silent_leaves_a_write_with_w_each_in_doubt() -> None:
+    nodes = cluster(defaults=BucketProperties(every_region=True))
+    nodes.muted = set(US)
+    result = nodes.put(EU[0], b"key", b"value")
+    assert isinstance(result, Failure) and result.kind == "unknown" and "regions" in result.message
+
+
+def test_one_region_decides_where_there_are_no_conflicts() -> None:
+    nodes = cluster(defaults=BucketProperties(conflicts="none", strict=True))
+    assert isinstance(nodes.put(US[0], b"key", b"value"), PutResult)
+    assert nodes.values(AP[1], b"key") == [b"value"]
+    cut_off(nodes, EU)
+    assert isinstance(nodes.put(EU[0], b"key", b"next"), PutResult)
+    assert isinstance(nodes.put(US[0], b"key", b"other"), Failure)
+
+
+def test_a_write_says_which_region_it_needs() -> None:
+    nodes = cluster(defaults=BucketProperties(regions="us,ap"))
+    cut_off(nodes, EU)
+    refused = nodes.put(EU[0], b"key", b"value")
+    assert isinstance(refused, Failure) and refused.kind == "unavailable"
+    assert "stored in us" in refused.message and refused.missing
+
+
+def test_a_bucket_names_its_regions() -> None:
+    nodes = cluster(defaults=BucketProperties(regions="us,ap"))
+    assert isinstance(nodes.put(EU[0], b"key", b"value"), PutResult)
+    nodes.world.run(10)
+    kept = all_replicas(nodes, b"key")
+    assert sorted(kept) == sorted(US + AP)
+    assert nodes.values(EU[1], b"key") == [b"value"]
+
+
+@pytest.mark.extended
+def test_a_deleted_key_stays_deleted_in_a_region_that_was_away() -> None:
+    nodes = cluster()
+    nodes.put(EU[0], b"key", b"value")
+    nodes.world.run(10)
+    cut_off(nodes, US)
+    assert isinstance(nodes.delete(EU[0], b"key", None), PutResult)
+    nodes.heal()
+    nodes.world.run(10_000)
+    assert nodes.values(US[0], b"key") == []
+    assert same_everywhere(nodes, b"key")
+
+
+@pytest.mark.slow
+def test_a_region_that_has_lost_all_disks_says_nothing_before_it_has_its_data_again() -> None:
+    nodes = cluster(anti_entropy=True)
+    nodes.put(EU[0], b"key", b"value")
+    nodes.world.run(20)
+    for number in US:
+        nodes.wipe(number)
+    for number in US:
+        nodes.join(number)
+    found = [nodes.get(US[0], b"key") for _ in range(20)]
+    assert all(isinstance(result, Failure) or result.found for result in found), "never: not found"
+    nodes.world.run(60_000)
+    assert nodes.values(US[1], b"key") == [b"value"]
+
+
+def test_hints_from_another_region_make_no_read_uncertain() -> None:
+    nodes = cluster()
+    cut_off(nodes, US)
+    nodes.put(EU[0], b"key", b"value")
+    nodes.heal()
+    nodes.world.run(2)
+    missing = nodes.get(US[0], b"nothing")
+    assert not isinstance(missing, Failure) and not missing.found
+
+
+@pytest.mark.extended
+def test_a_majority_of_several_regions_decides_where_a_bucket_without_conflicts_names_them() -> None:
+    nodes = cluster(defaults=BucketProperties(conflicts="none", strict=True, regions="eu,us,ap"))
+    assert isinstance(nodes.put(US[0], b"key", b"value"), PutResult)
+    assert len(all_replicas(nodes, b"key")) >= 5
+    cut_off(nodes, EU)
+    assert isinstance(nodes.put(AP[0], b"key", b"later"), PutResult)
+    assert nodes.values(US[1], b"key") == [b"later"]
+    alone = nodes.put(EU[0], b"key", b"never")
+    assert isinstance(alone, Failure) and alone.kind == "unavailable"
+    nodes.heal(introduced=True)
+    assert nodes.values(EU[1], b"key") == [b"later"]
+
+
+@pytest.mark.extended
+def test_a_region_with_a_single_node_left_is_sent_everything_again() -> None:
+    nodes = cluster()
+    nodes.kill(US[0])
+    nodes.kill(US[1])
+    nodes.put(EU[0], b"key", b"value")
+    nodes.world.run(10)
+    assert nodes.bodies(b"key")[US[2] - 1] is not None
+    assert {home for write_replicas in nodes.hints().values() for home in write_replicas} >= {US[0], US[1], US[2]}
+    nodes.come_back(US[0], US[1])
+    nodes.world.run(20_000)
+    assert same_everywhere(nodes, b"key")
+    assert nodes.hints() == {}
+
+
+@pytest.mark.extended
+def test_where_a_key_is_tells_of_all_regions() -> None:
+    nodes = cluster()
+    nodes.put(EU[0], b"key", b"value")
+    nodes.world.run(10)
+    found = nodes.call(lambda reply: nodes.nodes[US[0]].where(b"b", b"key", reply)).document
+    assert sorted(row["node"] for row in found["replicas"]) == [f"n{number}" for number in range(1, 10)]
+    assert {row["region"] for row in found["replicas"][:3]} == {"us"}
+    assert {row["state"] for row in found["replicas"]} == {"holds it"} or {str(row) for row in found["replicas"]}
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("defaults", [BucketProperties(), BucketProperties(every_region=True)])
+def test_a_node_with_a_full_disk_keeps_no_write_from_its_region(defaults: BucketProperties) -> None:
+    nodes = cluster(defaults=defaults)
+    fill_disks(nodes, US[0])
+    for number in range(20):
+        assert isinstance(nodes.put(EU[0], b"key%d" % number, b"value"), PutResult)
+    nodes.world.run(100)
+    for number in range(20):
+        assert nodes.values(US[1], b"key%d" % number) == [b"value"]
+
+
+@pytest.mark.extended
+def test_nodes_of_a_region_that_is_cut_off_for_days_can_restart() -> None:
+    nodes = cluster()
+    nodes.put(EU[0], b"old", b"before")
+    nodes.world.run(100)
+    cut_off(nodes, US)
+    nodes.wait(hours=50)
+    nodes.world.run(5_000)
+    for number in US:
+        nodes.kill(number)
+    for number in US:
+        nodes.join(number)
+    nodes.world.run(5_000)
+    assert isinstance(nodes.put(US[0], b"key", b"value"), PutResult)
+    assert nodes.values(US[1], b"old") == [b"before"]
+    nodes.heal()
+    nodes.world.run(30_000)
+    assert same_everywhere(nodes, b"key")
+
+
+@pytest.mark.slow
+def test_hints_for_a_region_that_is_cut_off_leave_room_for_those_of_nodes_nearby() -> None:
+    nodes = SmallCluster(10, regions=NAMES[:2], options=NodeOptions(hints_bytes_max=20_000), anti_entropy=True)
+    here, there = [number for number in nodes.nodes if number % 2], [2, 4, 6, 8, 10]
+    cut_off(nodes, tuple(there))
+    keys = [b"key%d" % number for number in range(200)]
+    for number, key in enumerate(keys):
+        assert isinstance(nodes.put(here[number % 5], key, bytes(500)), PutResult)
+    write_replicas, _ = nodes.preference_list(b"key")
+    nodes.kill(write_replicas[1])
+    nodes.kill(write_replicas[2])
+    assert isinstance(nodes.put(write_replicas[0], b"key", bytes(500)), PutResult)
+    nodes.come_back(write_replicas[1], write_replicas[2])
+    nodes.heal()
+    nodes.world.run(400_000)
+    assert all(nodes.values(there[0], key) == [bytes(500)] for key in keys)

@@ -1,0 +1,660 @@
+"""Scenarios for each invariant of replica groups. Each holds, and fails with the bug that breaks its invariant."""
+
+from __future__ import annotations
+
+import hashlib
+from functools import partial
+
+import msgspec
+import pytest
+from hiredis import ReplyError
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import storage_key
+from quorate.base.options import NodeOptions
+from quorate.base.read_only import Cause
+from quorate.dynamo.quorum.messages import ForwardReply
+from quorate.dynamo.ring.transition import Stage
+from quorate.interface.store import MembershipChange
+from quorate.replica.registers.messages import Accept, Accepted, LoadAsk, Prepare, Promise
+from quorate.values.requests import PutRequest
+from tests.planted_bugs import caught
+from tests.unit.bucket_commands import records_of, restore
+from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
+from tests.unit.transaction_cluster import TRANSFER
+
+
+def test_a_transaction_takes_one_round():
+    cluster = GroupCluster()
+    assert cluster.client(1).multi(TRANSFER) == [-3, 3]
+    assert (cluster.count(Accept), cluster.count(Accepted), len(cluster.sent)) == (1, 1, 2)
+
+
+def test_transactions_commit_in_a_bucket_that_was_deleted_before():
+    cluster = GroupCluster()
+    assert not isinstance(cluster.call(lambda reply: cluster.nodes[1].delete_buckets([b"b"], reply, 0)), Failure)
+    client = cluster.client(2)
+    assert client.multi([("GET", "b:read"), ("SET", "b:x", 1)]) == [None, b"OK"]
+    assert client.multi(TRANSFER) == [-2, 3]
+
+
+def test_transactions_that_wait_for_one_key_share_a_commit():
+    cluster = GroupCluster()
+    cluster.run_here(2)
+    clients = [cluster.client(2) for _ in range(9)]
+    for number, client in enumerate(clients):
+        client.send_multi([("SET", f"b:own{number}", 1), ("INCR", "b:x")])
+    assert [client.reply()[1] for client in clients] == list(range(1, 10))
+    assert cluster.count(ForwardReply) == 2
+
+
+def test_an_idle_group_sends_nothing_and_keeps_no_entries():
+    cluster = GroupCluster()
+    cluster.world.run(2_000)
+    assert not cluster.count(Accept)
+    assert not any(node.storage.tails.busy for node in cluster.nodes.values())
+
+
+def test_a_follower_relays_to_the_leader_and_does_not_compete():
+    cluster = GroupCluster()
+    assert [cluster.client(node).call("INCR", "b:x") for node in (2, 3, 1, 3)] == [1, 2, 3, 4]
+    assert cluster.leaders() == [1] and not cluster.count(Prepare) and not cluster.count(LoadAsk)
+
+
+def test_a_cut_link_to_the_leader_causes_no_takeover():
+    cluster = GroupCluster()
+    cluster.cut(1, 2)
+    assert [cluster.client(node).call("INCR", "b:x") for node in (2, 1, 2, 1)] == [1, 2, 3, 4]
+    assert cluster.leaders() == [1] and not cluster.count(Prepare)
+
+
+def with_an_entry_at_node_2(leader):
+    """Node 2 has accepted a write, and has not learned that it is decided."""
+    cluster = GroupCluster()
+    cluster.nodes[leader].groups.groups[GROUP].take_over()
+    cluster.world.run(200)
+    cluster.drops = lambda sender, target, message: isinstance(message, Accept) and target != 2
+    assert cluster.client(leader).call("SET", "b:new", 1) == b"OK"
+    cluster.drops = lambda sender, target, message: False
+    assert cluster.nodes[2].storage.tails.of(GROUP).recent
+    return cluster
+
+
+@pytest.mark.parametrize("former", [1, 3], ids=["knows the leader", "has missed the takeover"])
+def test_a_listing_does_not_wait_for_a_leader_behind_a_cut_link(former):
+    cluster = with_an_entry_at_node_2(former)
+    cluster.cut(1, 2)
+    cluster.nodes[1].groups.groups[GROUP].take_over()
+    cluster.world.run(3)
+    began_ms = cluster.world.now_ms
+    assert cluster.client(2).call("KEYS", "b:new*") == [b"b:new"]
+    assert cluster.world.now_ms - began_ms < 100
+    assert cluster.leaders() == [3]
+
+
+def test_a_voter_without_other_voters_keeps_no_reader_waiting():
+    cluster, outcomes = with_an_entry_at_node_2(1), []
+    cluster.isolate(2)
+    cluster.nodes[2].storage.tails.when_applied(b"b", outcomes.append)
+    cluster.world.run(100)
+    assert outcomes == [False]
+
+
+@pytest.mark.parametrize("after_ms", range(9))
+@pytest.mark.parametrize("commands", [TRANSFER, [("INCRBY", "c:y", 3)]], ids=["two keys", "one key"])
+def test_the_death_of_the_leader_causes_no_error(after_ms, commands):
+    cluster = GroupCluster()
+    client, began_ms = cluster.client(2), cluster.world.now_ms
+    client.send_multi(commands)
+    cluster.world.run(after_ms)
+    cluster.kill(1)
+    assert client.reply()[-1] == 3
+    assert cluster.world.now_ms - began_ms < 100
+    assert cluster.client(3).call("GET", "c:y") == b"3"
+
+
+def test_a_paused_leader_is_replaced_within_the_time_limit():
+    cluster = GroupCluster()
+    cluster.muted.add(1)
+    assert cluster.client(2).multi(TRANSFER) == [-3, 3]
+
+
+def test_the_first_voter_takes_the_lead_back():
+    cluster = GroupCluster()
+    cluster.kill(1)
+    assert cluster.client(2).call("INCR", "b:x") == 1
+    cluster.come_back(1)
+    for expected in range(2, 30):
+        assert cluster.client(1).call("INCR", "b:x") == expected
+        cluster.world.run(500)
+    assert cluster.leaders() == [1]
+
+
+def test_status_names_the_leaders():
+    report = GroupCluster().nodes[1].report()
+    assert report["groups"] == {"leading": ["n1 n2 n3"], "tail_bytes": 0}
+    assert report["counters"]["group_takeovers"] == 1
+
+
+def fill_disks(cluster, *numbers):
+    for number in numbers:
+        cluster.nodes[number].disk_watch.stop()
+        cluster.nodes[number].read_only_mode.enter(Cause.RESERVE_USED, "the disk is full")
+
+
+def test_a_voter_that_has_lost_power_recovers_without_any_request():
+    cluster = GroupCluster()
+    cluster.kill(2)
+    cluster.engines[2].lose_power()
+    cluster.come_back(2)
+    cluster.world.run(15_000)
+    cluster.kill(1)
+    assert cluster.client(2).call("INCR", "b:x") == 1
+
+
+def test_a_voter_that_has_lost_power_and_missed_a_takeover_recovers_without_any_request():
+    cluster = GroupCluster()
+    cluster.kill(2)
+    cluster.engines[2].lose_power()
+    cluster.nodes[3].groups.groups[GROUP].take_over()
+    cluster.world.run(1_000)
+    cluster.come_back(2)
+    cluster.world.run(15_000)
+    cluster.kill(1)
+    assert cluster.client(2).call("INCR", "b:x") == 1
+
+
+def test_full_disks_serve_the_last_writes_and_refuse_new_ones():
+    cluster = GroupCluster()
+    assert cluster.client(1).call("SET", "b:new", 1) == b"OK"
+    fill_disks(cluster, 2, 3)
+    cluster.world.run(300)
+    assert str(cluster.client(1).call("SET", "b:other", 1)).startswith("UNAVAILABLE")
+    fill_disks(cluster, 1)
+    cluster.world.run(2_000)
+    assert cluster.client(2).call("GET", "b:new") == b"1" and b"b:new" in cluster.client(2).call("KEYS", "b:*")
+
+
+def test_a_node_can_join_voters_whose_disks_are_full():
+    cluster = GroupCluster()
+    fill_disks(cluster, 1, 2)
+    cluster.begin(1, MembershipChange("join", cluster.wait_to_join(4).name))
+    cluster.run_until(cluster.steady, 40_000)
+    assert cluster.values_at(4) == [b"0", b"0"]
+
+
+def test_a_slow_sync_delays_only_the_keys_of_its_transaction():
+    cluster = GroupCluster()
+    for engine in cluster.engines.values():
+        engine.held_syncs = []
+    waiting = [cluster.client(1), cluster.client(2)]
+    waiting[0].send_multi(TRANSFER)
+    cluster.world.run(20)
+    waiting[1].send(["GET", "c:y"])
+    assert cluster.client(1).call("SET", "d:other", 2) == b"OK" and cluster.client(2).call("GET", "d:other") == b"2"
+    assert not any(client.has_reply() for client in waiting)
+
+
+def test_requests_that_wait_for_a_takeover_count_towards_the_limit():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: isinstance(message, Prepare)
+    cluster.kill(1)
+    cluster.kill(3)
+    cluster.come_back(1)
+    for number in range(20):
+        cluster.nodes[1].put(PutRequest(b"b", b"k%d" % number, b"v"), lambda result: None)
+    assert cluster.nodes[1].load.in_flight == 20
+    cluster.world.run(2_000)
+    assert cluster.nodes[1].load.in_flight == 0
+
+
+@pytest.mark.parametrize("heals", [False, True])
+def test_a_leader_sees_a_restore_that_it_has_missed(heals):
+    cluster = GroupCluster()
+    backed_up = GroupCluster()
+    backed_up.client(1).call("SET", "b:n", 100)
+    backed_up.world.run(500)
+    cluster.cut(1, 2)
+    cluster.world.run(15_000)
+    assert cluster.client(1).call("SET", "b:x", 1) == b"OK"
+    records = [record for record in records_of(backed_up) if record[1] == b"n"]
+    assert restore(cluster, records, 2).document["restored"] == 1
+    if heals:
+        cluster.heal()
+        cluster.world.run(5)
+    assert cluster.client(1).call("INCR", "b:n") == 101
+
+
+@pytest.mark.parametrize("missed", [0, 1], ids=["the leader", "its successor"])
+def test_a_restore_through_a_node_that_is_no_voter_reaches_every_leader(missed):
+    cluster, backed_up = GroupCluster(4), GroupCluster()
+    backed_up.client(1).call("SET", "b:n", 100)
+    backed_up.world.run(500)
+    voters, (outsider,) = cluster.preference_list(b"n")
+    assert cluster.client(voters[0]).call("EXPIRE", "b:n", 5) == 0
+    cluster.cut(outsider, voters[missed])
+    cluster.nodes[voters[missed]].bootstrap.wake()
+    key = storage_key(cluster.nodes[1].coordinator.place(cluster.bucket_view(), b"b", b"n")[0], b"b", b"n")
+    loads = cluster.nodes[voters[missed]].groups.loads
+    cluster.run_until(lambda: loads.is_complete(key, cluster.bucket_view().scheme), 120_000)
+    cluster.drops = lambda sender, target, message: type(message).__name__ == "TreeRoots"
+    records = [record for record in records_of(backed_up) if record[1] == b"n"]
+    assert restore(cluster, records, outsider).document["restored"] == 1
+    if missed:
+        cluster.kill(voters[0])
+    assert cluster.client(voters[missed]).call("INCR", "b:n") == 101
+
+
+@pytest.mark.sources
+def test_a_voter_that_cannot_store_an_entry_does_not_count_as_having_applied_it(monkeypatch):
+    def fail(key, body):
+        raise StorageError("input/output error")
+
+    cluster = GroupCluster()
+    cluster.kill(3)
+    monkeypatch.setattr(cluster.nodes[1].storage.registers, "apply", fail)
+    assert cluster.client(1).call("SET", "b:new", 1) == b"OK"
+    cluster.world.run(1_000)
+    cluster.kill(2)
+    monkeypatch.undo()
+    cluster.come_back(3)
+    assert cluster.client(3).call("GET", "b:new") == b"1"
+
+
+def test_a_voter_that_lacks_its_tail_counts_in_no_read():
+    cluster = GroupCluster()
+    cluster.cut(2, 3)
+    cluster.drops = lambda sender, target, message: target == 3 and isinstance(message, Accept)
+    assert cluster.client(1).call("SET", "b:x", 7) == b"OK"
+    cluster.wipe(1)
+    cluster.drops = lambda sender, target, message: sender == 2 and isinstance(message, Promise | Prepare)
+    cluster.world.run(1_030)
+    cluster.come_back(1)
+    for _ in range(3):
+        cluster.world.run(4_000)
+        assert cluster.client(3).call("GET", "b:x") != b"0"
+
+
+def test_an_orphan_of_an_abandoned_group_is_not_acknowledged():
+    cluster = GroupCluster(4, options=NodeOptions(request_timeout_ms=5_000))
+    voters, view = (2, 3, 4), cluster.nodes[1].view
+    keys = [b"k%d" % number for number in range(200)]
+    places = {key: cluster.nodes[1].coordinator.place(view.bucket(b"b"), b"b", key)[1] for key in keys}
+    key = b"b:" + next(key for key, place in places.items() if tuple(sorted(place.read_replicas)) == voters)
+    cluster.begin(1, MembershipChange("leave", "n4"))
+    cluster.run_until(lambda: cluster.stage(2) == Stage.READ_OLD)
+    assert cluster.client(2).call("SET", key, "old") == b"OK"
+    leader = cluster.nodes[2].groups.known_leader(voters)
+    cluster.drops = lambda *route: leader in route[:2] and getattr(route[2], "voters", None) == voters
+    client = cluster.client(leader)
+    client.send(["SET", key, "new"])
+    cluster.run_until(lambda: cluster.stage(1) == Stage.READ_NEW)
+    cluster.isolate(leader)
+    cluster.run_until(lambda: cluster.stage(1) is None)
+    cluster.heal()
+    assert isinstance(client.reply(), ReplyError)
+
+
+@pytest.mark.parametrize("is_sent", [False, True])
+def test_a_deposed_leader_learns_the_fate_of_entries_that_it_has_skipped(is_sent):
+    cluster = GroupCluster(options=NodeOptions(request_timeout_ms=5_000))
+    cluster.drops = lambda sender, target, message: target == 1 or (sender == 1 and not is_sent)
+    client = cluster.client(1)
+    client.send(["INCR", "b:x"])
+    cluster.world.run(20)
+    cluster.drops = lambda sender, target, message: 1 in (sender, target)
+    for _ in range(3):
+        assert cluster.client(2).call("SET", "c:y", 1) == b"OK"
+    cluster.world.run(300)
+    cluster.drops = lambda sender, target, message: False
+    assert client.reply() == 1 and cluster.values_at(2) == [b"1", b"1"]
+
+
+def test_an_orphan_in_a_deleted_bucket_is_not_acknowledged():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: target == 1
+    cluster.nodes[2].delete_buckets([b"b"], lambda reply: None, 0)
+    cluster.run_until(lambda: cluster.nodes[2].view.version > cluster.nodes[1].view.version)
+    client = cluster.client(1)
+    client.send(["SET", "b:late", 1])
+    cluster.world.run(5)
+    cluster.drops = lambda sender, target, message: False
+    assert (client.reply() == b"OK") == (cluster.client(2).call("GET", "b:late") == b"1")
+
+
+def test_a_voter_follows_a_group_that_it_had_abandoned():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: isinstance(message, Accept)
+    for number in range(3):
+        cluster.client(1).send(["SET", f"b:undecided{number}", 1])
+        cluster.world.run(5)
+    group = cluster.nodes[1].groups.groups[GROUP]
+    group.step_down()
+    group.abandon()
+    cluster.isolate(1)
+    cluster.drops = lambda sender, target, message: False
+    assert cluster.client(2).call("INCR", "b:x") == 1
+    cluster.heal()
+    cluster.kill(3)
+    cluster.world.run(300)
+    assert cluster.client(2).call("INCR", "b:x") == 2
+
+
+def a_deposed_leader_decides_nothing():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: 1 in (sender, target)
+    assert cluster.client(2).call("INCR", "b:x") == 1
+    cluster.drops = lambda sender, target, message: target == 1 and not isinstance(message, Accepted)
+    reply = cluster.client(1).call("INCR", "b:x")
+    assert reply == 2 or isinstance(reply, ReplyError)
+
+
+def a_takeover_finds_the_latest_tail():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: (sender, target) == (1, 2)
+    assert cluster.client(1).call("INCR", "b:x") == 1
+    cluster.kill(1)
+    assert cluster.client(3).call("INCR", "b:x") == 2
+
+
+def a_wiped_voter_hides_no_entry():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: (sender, target) == (1, 3) and isinstance(message, Accept)
+    assert cluster.client(1).call("INCR", "b:x") == 1
+    cluster.drops = lambda sender, target, message: 1 in (sender, target) and hasattr(message, "voters")
+    cluster.nodes[1].groups.groups[GROUP].step_down()  # Before it has applied the entry.
+    cluster.wipe(2)
+    cluster.come_back(2)
+    cluster.world.run(10_000)
+    reply = cluster.client(3).call("INCR", "b:x")
+    assert reply == 2 or isinstance(reply, ReplyError)
+    cluster.drops = lambda sender, target, message: False
+    cluster.world.run(2_000)
+    assert int(cluster.client(3).call("GET", "b:x")) >= 1
+    assert not cluster.nodes[2].storage.tails.forgot
+
+
+def an_isolated_leader_shows_nothing_stale():
+    cluster = GroupCluster()
+    client = cluster.client(1)
+    cluster.drops = lambda sender, target, message: 1 in (sender, target)
+    assert cluster.client(2).call("INCR", "b:x") == 1
+    assert isinstance(client.call("SET", "b:x", 7, "NX"), ReplyError)
+    assert isinstance(client.multi(TRANSFER), ReplyError)
+
+
+def a_transaction_is_synced_before_its_reply():
+    cluster = GroupCluster()
+    assert cluster.client(1).multi(TRANSFER) == [-3, 3]
+    tails = [node.storage.tails.of(GROUP) for node in cluster.nodes.values()]
+    assert sum(tail.synced == tails[0].last for tail in tails) >= 2
+
+
+def an_undecided_write_stays_out_of_storage():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: isinstance(message, Accept)
+    cluster.client(1).send(["SET", "b:new", 1])
+    cluster.world.run(900)
+    assert cluster.bodies(b"new") == [None] * 3
+
+
+def an_entry_stays_until_a_majority_has_applied_it():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: target == 3 and isinstance(message, Accept)
+    assert cluster.client(1).call("SET", "b:new", 1) == b"OK"
+    cluster.drops = lambda sender, target, message: isinstance(message, Accept)
+    cluster.world.run(500)
+    assert cluster.nodes[1].storage.tails.of(GROUP).entries or sum(map(bool, cluster.bodies(b"new"))) >= 2
+
+
+def a_leader_that_has_missed_writes_reads_a_majority():
+    cluster = GroupCluster()
+    cluster.kill(2)
+    assert cluster.client(1).call("INCR", "b:x") == 1
+    cluster.world.run(500)
+    cluster.kill(1)
+    cluster.come_back(2)
+    assert cluster.client(3).call("INCR", "b:x") == 2
+
+
+def _moving(cluster):
+    """Begin a join, and return a key that it moves."""
+    joiner = cluster.wait_to_join(4)
+    cluster.begin(1, MembershipChange("join", joiner.name))
+    cluster.run_until(lambda: cluster.stage(1) == Stage.READ_OLD)
+    cluster.world.run(20)
+    node = cluster.nodes[1]
+    keys = [b"k%d" % number for number in range(200)]
+    sides = {key: node.coordinator.place(node.view.bucket(b"b"), b"b", key)[1].sides for key in keys}
+    return next(key for key in keys if sides[key] and 1 not in sides[key][1])
+
+
+def a_write_during_a_plan_reaches_the_new_replicas():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: type(message).__name__ == "TreeRoots"
+    key = _moving(cluster)
+    assert cluster.client(1).call("SET", b"b:" + key, 1) == b"OK"
+    cluster.kill(1)
+    assert cluster.bodies(key)[3] is not None
+
+
+def a_new_group_waits_for_the_former_one():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: type(message).__name__ == "TreeRoots"
+    key = _moving(cluster)
+    cluster.drops = lambda sender, target, message: getattr(message, "voters", ()) == GROUP
+    cluster.run_until(lambda: cluster.stage(1) == Stage.READ_NEW, 60_000)
+    cluster.world.run(100)
+    assert isinstance(cluster.client(2).call("INCR", b"b:" + key), ReplyError)
+    assert cluster.ring_now().transition is not None
+    cluster.drops = lambda sender, target, message: False
+    cluster.run_until(cluster.steady, 60_000)
+    assert cluster.client(2).call("INCR", b"b:" + key) == 1
+
+
+def a_write_in_flight_survives_a_change_of_leader():
+    cluster = GroupCluster()
+    client = cluster.client(1)
+    cluster.drops = lambda sender, target, message: isinstance(message, Accepted)
+    client.send(["INCR", "b:x"])
+    cluster.world.run(30)
+    cluster.drops = lambda sender, target, message: False
+    cluster.nodes[2].groups.groups[GROUP].take_over()
+    assert client.reply() == 1
+    assert cluster.client(3).call("GET", "b:x") == b"1"
+
+
+def a_repeated_commit_runs_once():
+    cluster = GroupCluster()
+    client = cluster.client(2)
+    cluster.drops = lambda sender, target, message: sender == 1 and isinstance(message, ForwardReply)
+    client.send_multi(TRANSFER)
+    cluster.world.run(20)
+    cluster.kill(1)
+    assert client.reply() == [-3, 3]
+    assert cluster.values_at(3) == [b"-3", b"3"]
+
+
+def a_proposal_from_before_the_upgrade_is_decided_before_it_shows():
+    cluster = GroupCluster(level=9)
+    cluster.drops = lambda sender, target, message: isinstance(message, Accept) or type(message).__name__ == "TreeRoots"
+    first = cluster.preference_list(b"x")[0][0]
+    assert isinstance(cluster.client(first).call("SET", "b:x", 5), ReplyError)
+    cluster.raise_level()
+    cluster.nodes[first].groups.take_over(cluster.nodes[first].coordinator.place(cluster.bucket_view(), b"b", b"x")[1])
+    cluster.world.run(20)
+    assert cluster.client(first).call("SET", "b:x", 6, "NX", "GET") == b"5"
+    cluster.kill(first)
+    assert cluster.client(first % 3 + 1).call("GET", "b:x") == b"5"
+
+
+def a_listing_has_every_acknowledged_write():
+    cluster = GroupCluster()
+    assert cluster.client(1).call("MSET", "b:new", 1, "b:newer", 2) == b"OK"
+    assert sorted(cluster.client(3).call("KEYS", "b:new*")) == [b"b:new", b"b:newer"]
+
+
+SCENARIOS = [
+    a_deposed_leader_decides_nothing,
+    a_takeover_finds_the_latest_tail,
+    a_wiped_voter_hides_no_entry,
+    an_isolated_leader_shows_nothing_stale,
+    a_transaction_is_synced_before_its_reply,
+    an_undecided_write_stays_out_of_storage,
+    an_entry_stays_until_a_majority_has_applied_it,
+    a_leader_that_has_missed_writes_reads_a_majority,
+    a_write_during_a_plan_reaches_the_new_replicas,
+    a_new_group_waits_for_the_former_one,
+    a_write_in_flight_survives_a_change_of_leader,
+    a_repeated_commit_runs_once,
+    a_proposal_from_before_the_upgrade_is_decided_before_it_shows,
+    a_listing_has_every_acknowledged_write,
+]
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_the_invariant_holds(scenario):
+    scenario()
+
+
+@pytest.mark.sources
+def test_each_scenario_notices_its_bug():
+    with caught("a-voter-follows-a-deposed-leader"):
+        a_deposed_leader_decides_nothing()
+    with caught("a-takeover-ignores-other-tails"):
+        a_takeover_finds_the_latest_tail()
+    with caught("a-forgetful-voter-counts-in-a-takeover"):
+        a_wiped_voter_hides_no_entry()
+    with caught("a-leader-replies-alone"):
+        an_isolated_leader_shows_nothing_stale()
+    with caught("a-commit-is-not-synced"):
+        a_transaction_is_synced_before_its_reply()
+    with caught("undecided-entries-are-applied"):
+        an_undecided_write_stays_out_of_storage()
+    with caught("the-floor-rises-too-early"):
+        an_entry_stays_until_a_majority_has_applied_it()
+    with caught("an-incomplete-leader-trusts-its-storage"):
+        a_leader_that_has_missed_writes_reads_a_majority()
+    with caught("a-group-copies-nothing-to-its-successors"):
+        a_write_during_a_plan_reaches_the_new_replicas()
+    with caught("a-group-does-not-wait-for-its-predecessor"):
+        a_new_group_waits_for_the_former_one()
+    with caught("an-orphan-always-runs-again"):
+        a_write_in_flight_survives_a_change_of_leader()
+    with caught("a-repeated-commit-runs-again"):
+        a_repeated_commit_runs_once()
+    with caught("old-proposals-are-taken-as-decided"):
+        a_proposal_from_before_the_upgrade_is_decided_before_it_shows()
+    with caught("readers-ignore-the-tails"):
+        a_listing_has_every_acknowledged_write()
+
+
+@pytest.mark.parametrize("after_ms", range(12))
+def test_writes_in_flight_survive_the_upgrade(after_ms):
+    cluster = GroupCluster(level=9)
+    cluster.nodes[1].raise_feature_level(lambda reply: None)
+    cluster.world.run(after_ms)
+    clients = [cluster.client(node) for node in GROUP]
+    for client in clients:
+        client.send(["INCR", "b:x"])
+    assert sorted(client.reply() for client in clients) == [1, 2, 3]
+    cluster.world.run(100)
+    assert cluster.nodes[2].level() == 10 and cluster.values_at(2) == [b"3", b"0"]
+
+
+class SlowLinks(GroupCluster):
+    """Each node sends 10 MB a second, one message after the other."""
+
+    def __init__(self):
+        self.busy_until_ms = {}
+        super().__init__()
+
+    def transmit(self, sender, target, message):
+        now_ms = self.world.now_ms
+        sent_ms = max(now_ms, self.busy_until_ms.get(sender, 0)) + len(msgspec.msgpack.encode(message)) // 10_000
+        self.busy_until_ms[sender] = sent_ms
+        self.world.at(sent_ms - now_ms, partial(super().transmit, sender, target, message))
+
+
+@pytest.mark.parametrize("node", GROUP)
+def test_a_group_recovers_from_large_values_on_slow_links(node):
+    cluster = SlowLinks()
+    cluster.client(node).send(*[("SET", f"b:large{number}", bytes(7_000_000)) for number in range(2)])
+    cluster.world.run(1_000)
+    for other in GROUP:
+        cluster.client(other).call("INCR", "b:x")
+    cluster.world.run(4_000)
+    assert all(isinstance(cluster.client(other).call("INCR", "b:x"), int) for other in GROUP * 2)
+    assert sum(len(msgspec.msgpack.encode(message)) for _, _, message in cluster.sent) < 16 * 7_000_000
+
+
+def test_a_publish_is_not_sent_if_the_writes_of_its_transaction_fail():
+    cluster = GroupCluster()
+    subscriber = cluster.client(1)
+    subscriber.call("SUBSCRIBE", "news")
+    assert cluster.client(1).multi([("SET", "b:x", 1), ("PUBLISH", "news", "done")]) == [b"OK", 1]
+    assert subscriber.pushed() == [[b"message", b"news", b"done"]]
+    cluster.kill(2)
+    cluster.kill(3)
+    cluster.world.run(100)
+    for writes in ([("SET", "b:x", 2)], TRANSFER):
+        assert str(cluster.client(1).multi([*writes, ("PUBLISH", "news", "done")])).startswith("UNAVAILABLE")
+    assert len(subscriber.pushed()) == 1
+
+
+def test_a_late_prepare_does_not_hide_entries_from_the_next_term_of_its_sender():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: target == 3
+    assert cluster.client(1).call("SET", "b:x", 1) == b"OK"
+    cluster.kill(1)
+    cluster.drops = lambda sender, target, message: isinstance(message, Prepare)
+    group, voter = cluster.nodes[3].groups.groups[GROUP], cluster.nodes[2].groups.groups[GROUP]
+    group.take_over()
+    late = Prepare(cluster.nodes[3].view.version, GROUP, group.leader.term, group.tail.last)
+    group.step_down()
+    group.take_over()
+    voter.on_term(group.leader.term)
+    cluster.drops = lambda sender, target, message: False
+    cluster.transmit(3, 2, late)
+    assert cluster.client(3).call("INCR", "b:x") == 2
+
+
+@pytest.mark.parametrize("slow", [1, 3], ids=["the leader", "a follower"])
+def test_one_slow_voter_does_not_stop_the_other_two(slow):
+    cluster, sent = GroupCluster(), []
+    cluster.delay_ms[slow] = 400
+    for _ in range(50):
+        for node in GROUP:
+            client = cluster.client(node)
+            client.send(["INCR", "b:x"])
+            sent += [client] if node != slow else []
+        cluster.world.run(200)
+    assert sum(not isinstance(client.reply(), int) for client in sent) == 0
+
+
+def test_records_that_speculative_reads_rewrite_do_not_fill_the_leader():
+    cluster, keys = GroupCluster(level=9), [b"large%d" % number for number in range(3)]
+    for key in keys:
+        assert cluster.client(1).call("SET", b"b:" + key, bytes(6_000_000)) == b"OK"
+    cluster.raise_level()
+    cluster.world.run(500)
+    assert cluster.client(1).call("INCR", "b:x") == 1
+    cluster.world.run(500)
+    client = cluster.client(1)
+    client.send_multi([("INCR", "b:x"), *[("STRLEN", b"b:" + key) for key in keys]])
+    cluster.world.run(2)
+    for _ in range(4):  # The transaction loses a race, and then locks and reads its keys.
+        cluster.client(1).send(["INCR", "b:x"])
+        cluster.world.run(2)
+    client.reply()
+    cluster.world.run(10_000)
+    assert isinstance(cluster.client(1).call("INCR", "b:x"), int)
+
+
+@pytest.mark.parametrize("last", [("PUBLISH", "news", 1), ("EXISTS", "c:absent")])
+def test_a_transaction_can_call_the_script_that_it_loads(last):
+    script = "return redis.call('INCR', KEYS[1])"
+    digest = hashlib.sha1(script.encode()).hexdigest()
+    commands = [("SCRIPT", "LOAD", script), ("EVALSHA", digest, 1, "b:x"), last]
+    assert GroupCluster().client(2).multi(commands) == [digest.encode(), 1, 0]

@@ -1,0 +1,191 @@
+"""Whole transactions run at the leader, exactly once, and their replies travel with their entries."""
+
+from __future__ import annotations
+
+from hashlib import sha1
+
+import pytest
+from hiredis import ReplyError
+
+from quorate.base.limits import PROGRAM_REPLY_BYTES_MAX
+from quorate.node.consistent.messages import KeyChanged
+from quorate.replica.registers.messages import Accept, Accepted, Prepare
+from quorate.values.requests import ForwardPut
+from tests.planted_bugs import caught
+from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
+from tests.unit.transaction_cluster import TRANSFER, rounds
+from tests.unit.user_examples import PASSWORD, SHOP
+
+MOVE = "redis.call('DECR', KEYS[1]) return redis.call('INCR', ARGV[1])"
+
+
+def busy_cluster():
+    """Both followers have just answered the leader, and so get early replies."""
+    cluster = GroupCluster()
+    assert cluster.client(1).call("RPUSH", "b:jobs", "a", "b") == 2
+    cluster.world.run(120)
+    cluster.sent.clear()
+    return cluster
+
+
+@pytest.mark.parametrize(
+    ("command", "reply"),
+    [("LPUSH b:jobs c", 3), ("RPOP b:jobs", b"b"), ("BLPOP b:none b:jobs 0", [b"b:jobs", b"a"]), ("INCR b:x", 1)],
+)
+def test_a_command_of_a_follower_takes_two_messages(command, reply):
+    cluster = busy_cluster()
+    cluster.client(2).call("RPUSH", "b:none", 1), cluster.client(2).call("DEL", "b:none")
+    cluster.sent.clear()
+    assert cluster.client(2).call(*command.split()) == reply
+    assert [type(message) for _, _, message in cluster.sent] == [ForwardPut, Accept]
+
+
+def test_transactions_of_all_nodes_on_the_same_keys_never_repeat():
+    cluster = busy_cluster()
+    script, multi = [("EVAL", MOVE, 1, "b:x", "c:y")], [["MULTI"], *TRANSFER, ["EXEC"]]
+    rounds(cluster, 10, *[script] * 3, *[multi] * 3)
+    assert cluster.values_at(3) == [b"-120", b"120"]
+    assert cluster.counter("transaction_retries") == cluster.counter("transactions_declined") == 0
+
+
+@pytest.mark.parametrize("after_ms", range(6))
+@pytest.mark.parametrize("fault", ["kill", "takeover"])
+def test_a_pop_takes_one_element_while_the_leader_changes(after_ms, fault):
+    cluster = busy_cluster()
+    client = cluster.client(2)
+    client.send(["LPOP", "b:jobs"])
+    cluster.world.run(after_ms)
+    cluster.kill(1) if fault == "kill" else cluster.nodes[3].groups.groups[GROUP].take_over()
+    assert client.reply() == b"a"
+    assert cluster.client(3).call("LRANGE", "b:jobs", 0, -1) == [b"b"]
+
+
+def an_early_reply_needs_its_entry():
+    cluster = busy_cluster()
+    client = cluster.client(2)
+    cluster.drops = lambda sender, target, message: target == 1 and isinstance(message, Prepare | Accept | Accepted)
+    client.send(["INCR", "b:x"])
+    cluster.nodes[3].groups.groups[GROUP].take_over()
+    assert client.reply() == 1
+    assert cluster.client(3).call("INCR", "b:x") == 2
+
+
+def a_declined_script_runs_once():
+    cluster = busy_cluster()
+    listener = cluster.client(2)
+    listener.call("SUBSCRIBE", "news")
+    script = "redis.call('INCR', KEYS[1]) return redis.call('PUBLISH', 'news', 1)"
+    assert cluster.client(2).call("EVAL", script, 1, "b:x") == 1
+    assert cluster.client(3).call("GET", "b:x") == b"1" and cluster.counter("transactions_declined") == 1
+
+
+@pytest.mark.parametrize("scenario", [an_early_reply_needs_its_entry, a_declined_script_runs_once])
+def test_the_scenario_holds(scenario):
+    scenario()
+
+
+@pytest.mark.sources
+def test_each_scenario_notices_its_bug():
+    with caught("a-refused-early-reply-is-passed-on"):
+        an_early_reply_needs_its_entry()
+    with caught("a-declined-program-keeps-its-writes"):
+        a_declined_script_runs_once()
+
+
+def test_a_large_element_is_popped_once_and_not_kept_in_its_key():
+    cluster, large = busy_cluster(), bytes(2 * PROGRAM_REPLY_BYTES_MAX)
+    cluster.client(2).call("RPUSH", "b:jobs", large)
+    assert [cluster.client(2).call("RPOP", "b:jobs") for _ in range(2)] == [large, b"b"]
+    cluster.world.run(500)
+    assert max(map(len, cluster.bodies(b"jobs"))) < PROGRAM_REPLY_BYTES_MAX
+
+
+@pytest.mark.parametrize("first", ["b:absent", "b:x"])
+def test_a_key_that_a_transaction_only_reads_aborts_no_watch(first):
+    cluster = busy_cluster()
+    watcher = cluster.client(3)
+    watcher.call("WATCH", first)
+    assert cluster.client(2).multi([("GET", first), ("INCR", "c:y")])[1] == 1
+    assert watcher.multi([("INCR", "c:y")]) == [2] and not cluster.counter("transactions_declined")
+
+
+def test_a_leader_that_lacks_a_script_gets_it():
+    cluster = busy_cluster()
+    client = cluster.client(2)
+    digest = client.call("SCRIPT", "LOAD", MOVE)
+    cluster.world.run(10)
+    cluster.server(1).scripts.clear()
+    assert client.call("EVALSHA", digest, 1, "b:x", "c:y") == 1
+    cluster.world.run(2_000)
+    assert client.call("EVALSHA", digest, 1, "b:x", "c:y") == 2
+    assert cluster.counter("transactions_declined") == 1
+
+
+def test_the_leader_applies_the_database_and_rights_of_the_client():
+    cluster = busy_cluster()
+    cluster.server(2).logins.renew({"shop": SHOP})
+    shop, other = cluster.client(2), cluster.client(2)
+    shop.call("AUTH", "shop", PASSWORD)
+    assert shop.call("EVAL", MOVE, 1, "carts:a", "carts:b") == 1
+    denied = shop.call("EVAL", MOVE, 1, "carts:a", "c:y")
+    assert isinstance(denied, ReplyError) and cluster.values_at(1) == [b"0", b"0"]
+    other.call("SELECT", 1)
+    assert other.call("RPUSH", "b:jobs", "own") == 1
+    assert cluster.counter("transactions_declined") == 0
+
+
+def test_a_push_wakes_only_one_of_the_waiting_workers():
+    cluster = busy_cluster()
+    workers = [cluster.client(node) for node in (2, 3)]
+    for worker in workers:
+        worker.send(["BLPOP", "b:new", 0])
+        cluster.world.run(10)
+    assert cluster.client(1).call("RPUSH", "b:new", "job") == 1
+    cluster.world.run(10)
+    assert [worker.has_reply() for worker in workers] == [True, False] and cluster.count(KeyChanged) == 1
+    cluster.client(1).call("RPUSH", "b:new", "next")
+    assert workers[1].has_reply()
+
+
+@pytest.mark.parametrize("fault", ["kill", "takeover", "ring"])
+def test_concurrent_pops_of_large_elements_lose_none(fault):
+    cluster, jobs = busy_cluster(), [b"%02d" % number + bytes(10_000) for number in range(40)]
+    cluster.client(1).call("RPUSH", "b:large", *jobs)
+    cluster.world.run(120)
+    workers = [cluster.client(2) for _ in jobs]
+    if fault == "ring":  # Node 2 learns of a new ring while its pops are on their way.
+        version = cluster.nodes[2].view.version
+        cluster.delay_ms[1] = 30
+    for worker in workers:
+        worker.send(["LPOP", "b:large"])
+    if fault == "kill":
+        cluster.drops = lambda sender, target, message: (sender, target) == (1, 2)
+        cluster.world.run(60)
+        cluster.kill(1)
+    elif fault == "takeover":
+        cluster.world.run(1)
+        cluster.nodes[2].groups.groups[GROUP].take_over()
+    else:
+        cluster.client(2).send(["KV.BUCKET", "other", "ttl=5"])
+        cluster.run_until(lambda: cluster.nodes[2].view.version > version)
+        cluster.delay_ms.clear()
+    replies = [worker.reply() for worker in workers]
+    assert [str(reply) for reply in replies if not isinstance(reply, bytes)] == []
+    assert sorted(replies) == jobs
+
+
+def test_a_program_that_writes_much_is_declined():
+    cluster = busy_cluster()
+    client = cluster.client(2)
+    assert client.call("HSET", "b:large", "field", bytes(400_000)) == 1
+    assert client.multi([("COPY", "b:large", f"b:copy{number}") for number in range(3)]) == [1] * 3
+    assert cluster.counter("transactions_declined") == 1
+
+
+def test_a_script_in_a_multi_is_cached_on_the_clients_node():
+    cluster, script = busy_cluster(), "return redis.call('INCR', KEYS[1])"
+    client = cluster.client(2)
+    client.call("EVAL", script, 1, "b:x")
+    client.call("SCRIPT", "FLUSH")  # Or node 2 restarts.
+    assert client.multi([("EVAL", script, 1, "b:x"), ("INCR", "b:x")]) == [2, 3]
+    assert client.call("EVALSHA", sha1(script.encode()).hexdigest(), 1, "b:x") == 4

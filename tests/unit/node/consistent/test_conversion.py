@@ -1,0 +1,177 @@
+"""Buckets that get `conflicts=none`, or lose it, while they hold data and while writes are under way."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.base.failure import Failure
+from quorate.base.keyspace import storage_key
+from quorate.dynamo.quorum.messages import Write
+from quorate.dynamo.requests import GetRequest, PutResult
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.interface.store import Admin
+from quorate.net.messages import PeerMessage
+from quorate.node.available.plain.replacing import begin_second_round
+from quorate.node.queries.listing.messages import ScanReply
+from quorate.values.elements.changes import ADD, IF_ABSENT, Change
+from quorate.values.elements.elements import COUNTER
+from quorate.values.registers.register_types import Ballot
+from quorate.values.registers.registers import decode_register, joined
+from quorate.values.requests import PutRequest
+from tests.unit.conversion_cluster import ConversionCluster, beside_a_plan
+from tests.unit.exchange_cluster import stored_key
+from tests.unit.register_cluster import LossyCluster, put, value
+from tests.unit.small_cluster import SmallCluster
+
+
+def configure(cluster: SmallCluster, node: int, **changes: str) -> None:
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[node].set_bucket(b"b", changes, reply)), Admin)
+    cluster.world.run(50)
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("between", ["lww", "siblings"])
+@pytest.mark.parametrize("delete", [False, True])
+def test_what_was_written_while_the_bucket_had_conflicts_again_is_not_lost(between: str, delete: bool) -> None:
+    cluster = SmallCluster(3)
+    first, second, third = cluster.preference_list(b"k")[0]
+    configure(cluster, first, conflicts="none")
+    put(cluster, first, b"1")
+    cluster.world.run(50)
+    configure(cluster, first, conflicts=between)
+    for other in (first, second):
+        cluster.cut(third, other)
+    seen = cluster.get(first, b"k").context  # type: ignore[union-attr]
+    assert isinstance(cluster.put(first, b"k", b"2", seen, delete=delete), PutResult)
+    cluster.world.run(50)
+    bodies = [body for body in cluster.bodies(b"k") if body is not None]
+    assert decode_register(joined(bodies)).siblings == decode_register(bodies[second - 1]).siblings
+    cluster.heal(introduced=True)
+    configure(cluster, second, conflicts="none")
+    cluster.kill(first)
+    assert value(cluster, third) == ([] if delete else [b"2"])
+
+
+def test_a_bucket_that_wrote_to_fewer_than_a_majority_is_filled_before_a_majority_decides() -> None:
+    cluster = SmallCluster(3, anti_entropy=True)
+    first, second, third = cluster.preference_list(b"k")[0]
+    configure(cluster, first, r="3", w="1")
+    cluster.world.run(5_000)
+    for other in (first, second):
+        cluster.cut(third, other)
+    assert isinstance(put(cluster, third, b"5"), PutResult)
+    cluster.world.run(50)
+    cluster.kill(third)
+    cluster.heal()
+    changes = {"conflicts": "none", "r": "default", "w": "default"}
+    refused = cluster.call(lambda reply: cluster.nodes[first].set_bucket(b"b", changes, reply))
+    assert isinstance(refused, Failure), "only the third replica has the write"
+    cluster.come_back(third)
+    configure(cluster, first, **changes)
+    assert cluster.nodes[first].view.bucket(b"b").properties == BucketProperties(conflicts="none", strict=True)
+    assert put(cluster, first, changes=(Change(ADD, COUNTER, 1),)).outcomes == (6,)
+
+
+class HeldWrites(ConversionCluster):
+    """Writes between replicas wait in `held` while that is a list."""
+
+    held: list[tuple[int, int, PeerMessage]] | None = None
+
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
+        if self.held is not None and isinstance(message, Write):
+            self.held.append((sender, target, message))
+        else:
+            super().transmit(sender, target, message)
+
+
+@pytest.mark.parametrize("change", [{"value": b"old"}, {"changes": (Change(ADD, COUNTER, 1),)}])
+def test_a_write_that_was_under_way_is_not_acknowledged_if_another_was_decided_without_it(change: Any) -> None:
+    cluster = beside_a_plan(3, kind=HeldWrites)  # So the empty bucket changes without a plan of its own.
+    first, second, _ = cluster.preference_list(b"k")[0]
+    cluster.held = held = []
+    answers: list[Any] = []
+    cluster.nodes[second].set_bucket(b"b", {"conflicts": "none"}, lambda result: None)
+    cluster.run_until(lambda: bool(cluster.nodes[first].view.metadata.switching), "the change begins", step_ms=1)
+    cluster.sent.clear()
+    cluster.run_until(
+        lambda: any(sender == first and isinstance(message, ScanReply) for sender, _, message in cluster.sent),
+        "it reports for the last time that the bucket is empty",
+        step_ms=1,
+    )
+    cluster.nodes[first].put(PutRequest(b"b", b"k", **change), answers.append)
+    cluster.muted = {first}
+    cluster.world.run(100)
+    request = PutRequest(b"b", b"k", b"new", condition=IF_ABSENT)
+    result = cluster.call(lambda reply: cluster.nodes[second].coordinator.put(request, reply, 1_000))
+    assert result.done
+    cluster.muted, cluster.held = set(), None
+    for message in held:
+        cluster.transmit(*message)
+    cluster.world.run(3_000)
+    assert value(cluster, second) == [b"new"]
+    assert [answer.kind for answer in answers] == ["unknown" if "value" in change else "unavailable"]
+
+
+def test_a_second_round_that_comes_too_late_writes_nothing() -> None:
+    cluster = SmallCluster(3)
+    first = cluster.preference_list(b"k")[0][0]
+    configure(cluster, first, conflicts="none")
+    seen = put(cluster, first, b"1").context
+    cluster.world.run(50)
+    coordinator, body = cluster.nodes[first].coordinator, cluster.bodies(b"k")[first - 1]
+    assert body is not None
+    result = cluster.call(
+        lambda reply: begin_second_round(
+            coordinator, stored_key(cluster, b"k"), (body, seen, None), 2, 1_000, False, reply
+        )
+    )
+    assert value(cluster, first) == [b"1"]
+    assert result.kind == "unknown"
+
+
+def test_no_condition_is_ignored_when_the_bucket_gets_conflicts_while_requests_wait() -> None:
+    cluster = LossyCluster(3)
+    first, second, third = cluster.preference_list(b"k")[0]
+    put(cluster, first, b"1")
+    cluster.world.run(50)
+    cluster.deaf = {second, third}
+    answers: list[Any] = []
+    cluster.nodes[first].put(PutRequest(b"b", b"k", b"2", timeout_ms=300), lambda result: None)
+    cluster.world.run(5)
+    cluster.nodes[first].put(PutRequest(b"b", b"k", b"3", timeout_ms=2_000), answers.append)
+    add = (Change(ADD, COUNTER, 1),)
+    cluster.nodes[first].put(PutRequest(b"b", b"k", changes=add, condition=IF_ABSENT, timeout_ms=2_000), answers.append)
+    cluster.nodes[first].get(GetRequest(b"b", b"k", timeout_ms=2_000), answers.append)
+    configure(cluster, second, conflicts="lww")
+    cluster.world.run(1_000)
+    assert [answer.kind for answer in answers] == ["unavailable"] * 3
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("number", [1, 2, 3, 4])
+def test_a_write_that_meets_the_switch_names_it_as_the_cause(number: int) -> None:
+    cluster = SmallCluster(4, anti_entropy=True)
+    configure(cluster, 1, conflicts="none")
+    put(cluster, 1, b"1")
+    cluster.world.run(3_000)
+    node, answers = cluster.nodes[number], list[Any]()
+    cluster.nodes[1].set_bucket(b"b", {"conflicts": "lww"}, lambda result: None)
+    while node.view.bucket(b"b").serialised:
+        node.put(PutRequest(b"b", b"k", changes=(Change(ADD, COUNTER, 1),)), answers.append)
+        cluster.world.run(1)
+    cluster.world.run(3_000)
+    causes = {answer.message for answer in answers if isinstance(answer, Failure)}
+    assert causes and all("always writable" in cause for cause in causes), causes
+
+
+def test_promises_end_with_the_property() -> None:
+    cluster = SmallCluster()
+    configure(cluster, 1, conflicts="none")
+    promises = cluster.nodes[1].storage.registers.promises
+    version = cluster.nodes[1].view.version
+    promises.give(storage_key(0, b"b", b"k"), Ballot(version, 7))
+    configure(cluster, 1, conflicts="lww")
+    cluster.world.run(20_000)
+    assert not promises.given

@@ -1,0 +1,63 @@
+"""Detached copies of all stores (`server.cluster.detaching`) hold registers of different moments."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from quorate.base.ports import Space
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.metadata.current_ring import LEDGER_KEY
+from quorate.metadata.paxos.ledger import LedgerState, Memory
+from quorate.node.admin.peers.known_incarnations import INCARNATIONS_KEY
+from quorate.storage.documents import opened, sealed
+from quorate.values.requests import PutRequest
+from tests.unit.exchange_cluster import stored_key
+from tests.unit.register_cluster import put, value
+from tests.unit.small_cluster import SmallCluster
+
+
+def detached(cluster: SmallCluster, node: int) -> dict[Any, bytes]:
+    """A copy of a store that remembers no votes."""
+    data = dict(cluster.engines[node].data)
+    ledger = opened(data[Space.META, LEDGER_KEY])
+    assert ledger is not None
+    ring = msgspec.msgpack.decode(ledger, type=LedgerState).ring
+    data[Space.META, LEDGER_KEY] = sealed(msgspec.msgpack.encode(LedgerState(ring, Memory.LOST)))
+    data.pop((Space.META, INCARNATIONS_KEY), None)
+    return data
+
+
+def put_at(cluster: SmallCluster, node: int, value: bytes) -> Any:
+    """Have `node` itself propose it."""
+    request = PutRequest(b"b", b"k", value)
+    return cluster.call(lambda reply: cluster.nodes[node].coordinator.put(request, reply, 1_000))
+
+
+def test_copies_of_different_moments_are_compared_before_they_vote() -> None:
+    cluster = SmallCluster(3, defaults=BucketProperties(conflicts="none", strict=True), anti_entropy=True)
+    cluster.world.run(3_000)
+    first, second, third = cluster.preference_list(b"k")[0]
+    put(cluster, first, b"1")
+    cluster.world.run(50)
+    copies = {node: detached(cluster, node) for node in (first, third)}
+    for node in (second, third, second):  # Each needs a greater ballot.
+        assert put_at(cluster, node, b"2").done
+    cluster.world.run(50)
+    copies[second] = detached(cluster, second)
+    for node, data in copies.items():
+        cluster.kill(node)
+        cluster.set_back(node, data, machine_restarts=True)
+    for node in (first, third):
+        cluster.join(node)
+    cluster.world.run(8_000)
+    cluster.join(second)
+    registers = [cluster.nodes[node].storage.registers for node in (first, third)]
+    for _ in range(60_000):
+        if not any(store.abstains(stored_key(cluster, b"k")) for store in registers):
+            break
+        cluster.world.run(1)
+    assert put(cluster, first, b"3").done
+    cluster.world.run(10_000)
+    assert value(cluster, third) == [b"3"]

@@ -1,0 +1,118 @@
+"""Buckets without conflicts where messages are lost one by one: rare interleavings of proposers, turned by hand."""
+
+from __future__ import annotations
+
+from quorate.base.failure import Failure
+from quorate.base.ports import Space
+from quorate.dynamo.requests import PutResult
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.record import Record, Sibling
+from quorate.dynamo.versions.version_vectors import covers
+from quorate.node.consistent.votes import FORGOTTEN_KEY
+from quorate.values.registers.register_types import NO_BALLOT
+from quorate.values.registers.register_values import RegisterValue
+from quorate.values.registers.registers import CLOCK_ENTRIES_MAX, decode_register, encode_register
+from quorate.values.requests import PutRequest
+from tests.unit.register_cluster import LossyCluster, promise, put, value
+from tests.unit.small_cluster import SmallCluster
+from tests.unit.small_machine import Ports, World
+
+
+def test_a_write_is_done_once_whichever_of_its_proposals_is_found() -> None:
+    cluster = LossyCluster(5)
+    first, second, third, fourth, fifth = cluster.preference_list(b"k")[0]
+    cluster.increment(first)
+    cluster.world.run(50)
+    cluster.heard = {first, third}
+    answers = cluster.increment(first)
+    cluster.world.run(50)  # Its first proposal is at two replicas of five.
+    cluster.silent = {first, second}
+    cluster.heard = {second, fourth, fifth}
+    cluster.increment(second, 100)
+    cluster.world.run(200)
+    cluster.heard = {first, second, fourth}
+    cluster.interrupt(first)
+    cluster.world.run(500)  # Its second one builds on what only the second replica has, and does not leave.
+    cluster.kill(second)
+    cluster.heard = {third, fourth, fifth}
+    assert not answers
+    later = cluster.increment(third)
+    cluster.world.run(2_000)
+    assert [answer.outcomes for answer in later] == [(3,)], "it builds on the first proposal"
+    cluster.silent = set()
+    cluster.heard = {first, third, fourth, fifth}
+    cluster.interrupt(first)
+    cluster.world.run(1_000)
+    assert [answer.outcomes for answer in answers] == [(2,)]
+    assert value(cluster, third) == [b"3"]
+
+
+def test_a_proposer_that_has_forgotten_its_votes_does_not_count_its_own_synced_copy() -> None:
+    cluster = LossyCluster(3, durability="fsync")
+    first, _, third = cluster.preference_list(b"k")[0]
+    cluster.nodes[first].storage.registers.abstains = lambda key: True
+    assert put(cluster, first, b"1").done
+    cluster.deaf = {third}
+    result = put(cluster, first, b"2", timeout_ms=500)
+    assert isinstance(result, Failure), "only one replica has accepted it, and can be relied on to remember"
+
+
+def test_what_a_loss_of_power_may_take_back_is_shown_to_nobody() -> None:
+    cluster = LossyCluster(3, durability="fsync")
+    first, second, third = cluster.preference_list(b"k")[0]
+    put(cluster, first, b"1")
+    cluster.world.run(50)
+    disk = dict(cluster.engines[second].data)
+    cluster.engines[second].held_syncs = []
+    cluster.deaf = {third}
+    cluster.nodes[first].put(PutRequest(b"b", b"k", b"2"), lambda result: None)
+    cluster.world.run(20)
+    cluster.cut(second, third)
+    seen = value(cluster, second)
+    cluster.kill(second)
+    cluster.engines[second].held_syncs = None
+    cluster.set_back(second, disk, machine_restarts=True)
+    cluster.heal()
+    cluster.come_back(second)
+    cluster.world.run(30_000)
+    cluster.kill(first)
+    assert isinstance(seen, Failure) or value(cluster, third) == seen, "what was read does not disappear"
+
+
+def test_an_event_is_remembered_when_the_clock_gets_shorter() -> None:
+    """A proposer looks for its own event after others have built on it."""
+    dot, latest = (make_actor(1, 5), 1), make_actor(3, 1_000)
+    clock = {dot[0]: dot[1], **{make_actor(3, 100 + number): 1 for number in range(CLOCK_ENTRIES_MAX)}}
+    base = Record(clock, [Sibling(*dot, 1, b"1")])
+    register = RegisterValue(lambda record: (latest, 2), Ports(World()), b"k", base, 0)
+    result = register.apply(PutRequest(b"b", b"k", b"2"))
+    assert isinstance(result, PutResult) and register.record is not None
+    stored = decode_register(encode_register(register.record, NO_BALLOT))
+    assert len(stored.clock) < len(clock) and covers(stored.clock, *dot)
+    assert result.context.clock == stored.clock, "the writer can go on with it"
+
+
+def test_a_damaged_note_that_votes_were_forgotten_is_believed() -> None:
+    cluster = SmallCluster(3, defaults=BucketProperties(conflicts="none", strict=True), anti_entropy=True)
+    cluster.world.run(3_000)
+    version = cluster.nodes[3].view.version
+    for noted, is_believed in ((None, False), (b"damaged", True)):
+        cluster.kill(3)
+        if noted is not None:
+            cluster.engines[3].data[Space.META, FORGOTTEN_KEY] = noted
+        cluster.come_back(3)
+        cluster.world.run(10_000)
+        assert (cluster.nodes[3].view.version > version) == is_believed, "the ring gets another version, and it votes"
+
+
+def test_a_node_whose_clock_is_ahead_ends_no_lifetime_when_it_ends_a_promise() -> None:
+    cluster = LossyCluster(3)
+    first, _, third = cluster.preference_list(b"k")[0]
+    put(cluster, first, b"1", ttl_ms=60_000)
+    cluster.world.run(50)
+    cluster.ports[third].skew_ms = 120_000
+    store = promise(cluster, third)
+    cluster.world.run(15_000)
+    assert not store.promises.given
+    assert value(cluster, first) == [b"1"]

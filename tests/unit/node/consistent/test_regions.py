@@ -1,0 +1,296 @@
+"""conflicts=none buckets in several regions: non-voting copies, and regions that come, go or are lost."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import split_storage_key
+from quorate.base.options import NodeOptions
+from quorate.dynamo.requests import GetResult, PutResult
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.transition import Stage
+from quorate.interface.store import Admin, KeysRequest, MembershipChange
+from tests.unit.bootstrap_cluster import set_bucket
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.register_cluster import cut_off, lose
+
+EU, US, AP = (1, 4, 7), (2, 5, 8), (3, 6, 9)
+KEYS = [b"k%d" % index for index in range(10)]
+LOST_EU = MembershipChange("leave", region="eu", stopped=True)
+
+
+def started(
+    size: int = 9, regions: Sequence[str] = ("eu", "us", "ap"), named: str = "", **more: Any
+) -> MembershipCluster:
+    """A cluster with values in the conflicts=none bucket `b`."""
+    cluster = MembershipCluster(size, regions=regions, **more)
+    cluster.world.run(2_000)
+    set_bucket(cluster, b"b", conflicts="none", **({"regions": named} if named else {}))
+    cluster.until_steady()
+    write(cluster, 2, b"first")
+    return cluster
+
+
+def write(cluster: MembershipCluster, node: int, value: bytes) -> None:
+    for key in KEYS:
+        assert isinstance(cluster.put(node, key, value), PutResult)
+    cluster.world.run(250)  # Other regions get a write at the next checkpoint.
+
+
+def check(cluster: MembershipCluster, value: bytes) -> None:
+    for node in [one.number for one in cluster.ring_now().members]:
+        assert [cluster.values(node, key) for key in KEYS] == [[value]] * len(KEYS), node
+
+
+def holders(cluster: MembershipCluster) -> set[int]:
+    running = cluster.running()
+    return {node for node in running if any(split_storage_key(key)[1] == b"b" for key in cluster.held(node))}
+
+
+def same_everywhere(cluster: MembershipCluster) -> bool:
+    return all(len(set(cluster.bodies(key))) == 1 for key in KEYS)
+
+
+def force(cluster: MembershipCluster, node: int, numbers: Sequence[int]) -> dict[str, Any]:
+    lose(cluster, numbers)
+    result = cluster.call(lambda reply: cluster.nodes[node].force([f"n{number}" for number in numbers], reply))
+    assert isinstance(result, Admin), result
+    cluster.until_steady()
+    return result.document
+
+
+def losses(document: dict[str, Any]) -> dict[str | None, str]:
+    return {loss["bucket"]: loss["loses"] for loss in document["losses"]}
+
+
+def add_region(cluster: MembershipCluster, region: str, count: int = 3) -> MembershipChange:
+    first = cluster.ring_now().last_number + 1
+    for index in range(first, first + count):
+        cluster.wait_to_join(index, region=region)
+    return MembershipChange("join", region=region)
+
+
+@pytest.mark.extended
+def test_copies_follow_decided_writes_and_answer_no_reads() -> None:
+    cluster = started()
+    assert same_everywhere(cluster)
+    cut_off(cluster, EU)
+    assert isinstance(cluster.get(US[0], KEYS[0]), Failure)
+    assert isinstance(cluster.put(US[0], KEYS[0], b"second"), Failure)
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("away", [US, US[:1]])
+def test_hints_bring_copies_the_last_of_several_writes(away: Sequence[int]) -> None:
+    cluster = started()
+    cut_off(cluster, away)
+    for node, value in ((1, b"second"), (4, b"third"), (7, b"last")):
+        write(cluster, node, value)
+    cluster.heal()
+    cluster.run_until(lambda: same_everywhere(cluster) and not cluster.hints(), "hints are delivered", step_ms=200)
+    check(cluster, b"last")
+
+
+@pytest.mark.extended
+def test_listings_do_not_use_copies() -> None:
+    cluster = started()
+    node = cluster.nodes[US[0]]
+    assert sorted(cluster.call(lambda reply: node.keys(KeysRequest(b"b"), reply)).keys) == KEYS
+    cut_off(cluster, EU)
+    assert isinstance(cluster.call(lambda reply: node.keys(KeysRequest(b"b"), reply)), Failure)
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("node", [EU[0], US[0]])
+def test_restored_records_reach_the_copies(node: int) -> None:
+    source = started(3, ["eu"])
+    records = [(b"b", key, source.bodies(key)[0] or b"") for key in KEYS]
+    cluster = MembershipCluster(9, regions=["eu", "us", "ap"])
+    set_bucket(cluster, b"b", conflicts="none")
+    cluster.until_steady()
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[node].restore(records, reply)), Admin)
+    cluster.world.run(100)
+    assert same_everywhere(cluster)
+    force(cluster, 2, EU)
+    check(cluster, b"first")
+
+
+@pytest.mark.extended
+@pytest.mark.sources
+def test_a_copy_with_a_failing_disk_refuses_the_record(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*arguments: object) -> None:
+        raise StorageError("input/output error")
+
+    cluster = started()
+    with monkeypatch.context() as patches:
+        patches.setattr(cluster.nodes[US[0]].storage.registers, "held", fail)
+        write(cluster, 1, b"second")
+    assert [cluster.values(1, key) for key in KEYS] == [[b"second"]] * len(KEYS)
+
+
+def test_a_deleted_key_is_collected_in_all_regions() -> None:
+    options = NodeOptions(grace_ms=1_000, collect_quiet_ms=1_000, sweep_interval_ms=2_000)
+    cluster = started(6, ("eu", "us"), options=options, anti_entropy=True)
+    for key in KEYS:
+        assert isinstance(cluster.delete(2, key, None), PutResult)
+    cluster.run_until(lambda: not holders(cluster), "tombstones are collected", step_ms=500)
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("named", ["eu", "us,ap"])
+def test_a_bucket_that_names_regions_is_stored_nowhere_else(named: str) -> None:
+    cluster = started(anti_entropy=True)
+    set_bucket(cluster, b"b", regions=named)
+    cluster.until_steady()
+    write(cluster, 3, b"second")
+    expected = set(EU if named == "eu" else US + AP)
+    cluster.run_until(lambda: holders(cluster) == expected, "other regions drop their copies", step_ms=500)
+    check(cluster, b"second")
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("forced", [True, False])
+def test_a_lost_region_leaves_the_latest_copy_of_any_other(forced: bool) -> None:
+    cluster = started()
+    cut_off(cluster, US)
+    write(cluster, 1, b"only ap has a copy")
+    lose(cluster, EU)
+    cluster.heal()
+    if forced:
+        document = force(cluster, 2, EU)
+    else:
+        document = cluster.plan(2, LOST_EU)
+        cluster.begin(2, LOST_EU)
+        cluster.until_steady()
+    assert losses(document)["b"] == "last_writes" and "'b'" in str(document["warnings"])
+    check(cluster, b"only ap has a copy")
+    write(cluster, 3, b"second")
+    check(cluster, b"second")
+
+
+@pytest.mark.extended
+def test_a_region_that_is_too_small_does_not_take_over() -> None:
+    cluster = started(7, ("eu", "af", "us", "eu", "us", "eu", "us"))
+    force(cluster, 3, (1, 4, 6))
+    check(cluster, b"first")
+
+
+@pytest.mark.extended
+def test_another_region_takes_over_from_one_that_has_too_few_nodes_left() -> None:
+    cluster = started()
+    assert losses(force(cluster, 2, EU[:2]))["b"] == "last_writes"
+    check(cluster, b"first")
+
+
+@pytest.mark.slow
+def test_force_names_every_bucket_that_loses_anything() -> None:
+    cluster = started()
+    for name, changes in {
+        b"confined": {"conflicts": "none", "regions": "eu"},
+        b"elsewhere": {"conflicts": "none", "regions": "us"},
+        b"spread": {"conflicts": "none", "regions": "eu,us,ap"},
+        b"each": {"w": "each"},
+        b"carts": {"regions": "eu"},
+    }.items():
+        set_bucket(cluster, name, **changes)
+        cluster.until_steady()
+    lose(cluster, EU)
+    version = cluster.ring_now().version
+    preview = cluster.call(lambda reply: cluster.nodes[2].preview_force([f"n{one}" for one in EU], reply)).document
+    assert cluster.ring_now().version == version
+    assert sum("regions=eu," in warning for warning in preview["warnings"]) == 2
+    document = force(cluster, 2, EU)
+    assert preview.items() <= document.items()
+    assert losses(document) == {None: "last_writes", "b": "last_writes", "confined": "all", "carts": "all"}
+
+
+@pytest.mark.extended
+def test_a_deciding_region_that_lost_all_disks_is_filled_from_the_copies() -> None:
+    cluster = started(anti_entropy=True)
+    for number in EU:
+        cluster.wipe(number)
+    for number in EU:
+        cluster.join(number)
+    cluster.run_until(lambda: isinstance(cluster.get(2, KEYS[0]), GetResult), "eu votes again", step_ms=500)
+    cluster.world.run(10_000)
+    check(cluster, b"first")
+
+
+@pytest.mark.extended
+def test_a_wiped_copy_does_not_wait_for_the_deciding_region() -> None:
+    cluster = started(anti_entropy=True)
+    lose(cluster, EU)
+    cluster.wipe(US[0])
+    cluster.join(US[0])
+    node = cluster.nodes[US[0]]
+    cluster.run_until(lambda: node.view.serves and not node.coordinator.bootstrap.partitions, "filled", step_ms=500)
+    assert US[0] in holders(cluster)
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("bucket", [b"b", DEFAULTS])
+def test_a_second_region_gets_copies_and_can_take_over(bucket: bytes) -> None:
+    cluster = MembershipCluster(3, regions=["eu"])
+    set_bucket(cluster, bucket, conflicts="none")
+    write(cluster, 1, b"first")
+    cluster.begin(1, add_region(cluster, "ap"))
+    cluster.until_steady()
+    assert holders(cluster) == {1, 2, 3, 4, 5, 6}
+    force(cluster, 4, (1, 2, 3))
+    check(cluster, b"first")
+
+
+@pytest.mark.slow
+def test_the_deciding_region_leaves_in_order_with_all_its_writes() -> None:
+    cluster = started()
+    cluster.in_haste = False
+    cluster.begin(2, MembershipChange("leave", region="eu"))
+    for stage in (Stage.READ_OLD, Stage.READ_NEW, None):
+        cluster.until_stage(stage)
+        cluster.world.run(10)
+        write(cluster, 3, b"%r" % stage)
+    cluster.until_steady()
+    check(cluster, b"None")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("aborted", [False, True])
+@pytest.mark.parametrize("named", ["eu", "eu,af"])
+def test_a_region_that_a_bucket_names_is_rebuilt(named: str, aborted: bool) -> None:
+    cluster = started(10, ("eu", "us", "ap") * 3 + ("af",), named)
+    force(cluster, 2, (*EU, 10))
+    write(cluster, 2, b"second")
+    cluster.in_haste = False
+    cluster.begin(2, add_region(cluster, "eu"))
+    cluster.until_stage(Stage.READ_OLD)
+    assert [cluster.values(3, key) for key in KEYS[:3]] == [[b"second"]] * 3
+    assert isinstance(cluster.put(3, b"during", b"the plan"), PutResult)
+    if aborted:
+        assert isinstance(cluster.abort(2), Admin)
+        cluster.world.run(1_000)
+    else:
+        cluster.until_steady()
+    check(cluster, b"second")
+    assert cluster.values(2, b"during") == [b"the plan"]
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("region", ["eu", "us"])
+def test_a_region_is_renamed_without_moving_anything(region: str) -> None:
+    cluster = started()
+    version = cluster.ring_now().version
+    cluster.begin(1, MembershipChange("rename", region=region, by="af"))
+    cluster.until_steady()
+    assert cluster.ring_now().version == version + 1
+    check(cluster, b"first")

@@ -1,0 +1,370 @@
+"""Buckets without conflicts on a small cluster: each key is one register, decided by a majority of its replicas."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+import pytest
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.base.limits import REGISTER_OPERATIONS_MAX
+from quorate.base.ports import Space
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.versions.record_types import Context
+from quorate.interface.store import Admin, KeysRequest
+from quorate.values.elements.changes import ADD, ASSIGN, IF_ABSENT, IF_PRESENT, IF_UNCHANGED, Change
+from quorate.values.elements.elements import COUNTER, HASH
+from quorate.values.registers import registers
+from quorate.values.requests import PutRequest
+from tests.planted_bugs import caught
+from tests.unit.exchange_cluster import damage, stored_key
+from tests.unit.register_cluster import promise, put, value
+from tests.unit.small_cluster import SmallCluster
+
+SERIALISED = BucketProperties(conflicts="none", strict=True)
+
+
+def a_cluster(size: int = 3, **more: Any) -> SmallCluster:
+    return SmallCluster(size, defaults=SERIALISED, **more)
+
+
+def test_each_put_replaces_the_last_whoever_coordinates() -> None:
+    cluster = a_cluster()
+    for number, node in enumerate([1, 2, 3, 1, 2, 3]):
+        assert isinstance(put(cluster, node, b"%d" % number), PutResult)
+        for reader in (1, 2, 3):
+            assert value(cluster, reader) == [b"%d" % number]
+
+
+def test_a_put_takes_one_round_trip_and_a_get_too() -> None:
+    cluster = a_cluster(level=9)
+    first = cluster.preference_list(b"k")[0][0]
+    put(cluster, first, b"1")
+    cluster.world.run(50)
+    cluster.sent.clear()
+    put(cluster, first, b"2")
+    cluster.world.run(50)
+    assert [type(message).__name__ for _, _, message in cluster.sent] == ["RegisterAccept"] * 2 + ["RegisterReply"] * 2
+    cluster.sent.clear()
+    assert value(cluster, first) == [b"2"]
+    assert [type(message).__name__ for _, _, message in cluster.sent] == ["Read", "ReadReply"]
+
+
+def test_a_read_asks_a_majority_whatever_r_it_names() -> None:
+    cluster = a_cluster()
+    first, _, third = cluster.preference_list(b"k")[0]
+    put(cluster, first, b"1")
+    cluster.cut(first, third)
+    put(cluster, first, b"2")
+    result = cluster.call(lambda reply: cluster.nodes[third].get(GetRequest(b"b", b"k", 1), reply))
+    assert [sibling.value for sibling in result.siblings] == [b"2"]
+
+
+def test_conditions() -> None:
+    cluster = a_cluster()
+    refused = put(cluster, 1, b"x", condition=IF_PRESENT)
+    assert not refused.done and not refused.before.found
+    assert put(cluster, 2, b"1", condition=IF_ABSENT).done
+    refused = put(cluster, 3, b"2", condition=IF_ABSENT)
+    assert not refused.done and refused.before.siblings[0].value == b"1"
+    seen = put(cluster, 1, b"3").context
+    assert put(cluster, 2, b"4", context=seen, condition=IF_UNCHANGED).done
+    assert not put(cluster, 2, b"5", context=seen, condition=IF_UNCHANGED).done
+    assert value(cluster, 3) == [b"4"]
+
+
+def test_a_repeated_write_is_done_once_whatever_was_written_since() -> None:
+    cluster = a_cluster()
+    seen = put(cluster, 1, b"5").context
+    first = {"context": seen, "condition": IF_UNCHANGED, "operation": 7}
+    assert put(cluster, 2, b"6", **first).done
+    assert put(cluster, 3, b"7", operation=8).done
+    for again in ({**first}, {"operation": 7}, {"operation": 7, "condition": IF_ABSENT}):
+        result = put(cluster, 1, b"6", **again, repeated=True)
+        assert result.done and value(cluster, 2) == [b"7"] and not result.context.time
+        assert not put(cluster, 1, b"8", context=result.context, condition=IF_UNCHANGED).done, "it has not seen the 7"
+    put(cluster, 2, changes=(Change(ADD, COUNTER, 1),))
+    put(cluster, 3, delete=True, operation=9)
+    assert put(cluster, 1, b"7", operation=8, repeated=True).done
+    assert value(cluster, 1) == []
+
+
+def test_an_attempt_that_arrives_after_the_refusal_of_another_is_not_done() -> None:
+    cluster = a_cluster()
+    late = {"condition": IF_PRESENT, "operation": 7}
+    assert not put(cluster, 1, b"1", **late, repeated=True).done
+    put(cluster, 2, b"2")
+    for repeated in (False, True):
+        assert not put(cluster, 3, b"1", **late, repeated=repeated).done
+        assert value(cluster, 1) == [b"2"]
+    assert not put(cluster, 3, b"4", condition=IF_ABSENT, operation=8, repeated=True).done
+    put(cluster, 2, delete=True)
+    assert not put(cluster, 1, b"4", condition=IF_ABSENT, operation=8).done
+    assert put(cluster, 1, b"4", condition=IF_ABSENT, operation=9).done
+
+
+def test_a_delete_of_nothing_that_was_repeated_deletes_nothing_later() -> None:
+    cluster = a_cluster()
+    assert put(cluster, 1, delete=True, operation=7, repeated=True).done
+    put(cluster, 2, b"2")
+    put(cluster, 3, delete=True, operation=7)
+    assert value(cluster, 1) == [b"2"]
+
+
+def test_a_repeated_write_has_not_seen_what_was_added_since() -> None:
+    cluster = a_cluster()
+    put(cluster, 1, b"5", operation=7)
+    put(cluster, 2, changes=(Change(ADD, COUNTER, 1),))
+    seen = put(cluster, 3, b"5", operation=7, repeated=True).context
+    assert not put(cluster, 1, b"8", context=seen, condition=IF_UNCHANGED).done
+    assert value(cluster, 1) == [b"6"]
+
+
+def test_a_repeated_write_is_unknown_if_too_much_was_written_since() -> None:
+    cluster = a_cluster()
+    seen = put(cluster, 1, b"5").context
+    for number in range(REGISTER_OPERATIONS_MAX):
+        put(cluster, 1 + number % 3, b"6", operation=1 + number)
+    again = {"context": seen, "condition": IF_UNCHANGED, "repeated": True}
+    assert put(cluster, 1, b"6", **again, operation=1).done
+    assert not put(cluster, 1, b"6", **again, operation=1000).done
+    latest = put(cluster, 2, b"7", operation=2000).context
+    assert put(cluster, 1, b"6", **again, operation=1).kind == "unknown"
+    assert put(cluster, 1, b"8", context=latest, condition=IF_UNCHANGED, operation=3000, repeated=True).done
+
+
+def test_changes_of_elements_are_exact() -> None:
+    cluster = a_cluster()
+    increment = Change(ADD, COUNTER, 1)
+    assert [put(cluster, node, changes=(increment,)).outcomes for node in (1, 2, 3)] == [(1,), (2,), (3,)]
+    assert value(cluster, 2) == [b"3"]
+    wrong = put(cluster, 2, changes=(Change(ASSIGN, HASH + b"f", b"v"),))
+    assert isinstance(wrong, Failure) and wrong.kind == "wrong type"
+
+
+def test_siblings_from_before_the_property_are_shown_as_the_latest_value() -> None:
+    cluster = SmallCluster(3)
+    for text in (b"1", b"2"):
+        put(cluster, 1, text, context=Context({}, 0))
+    assert value(cluster, 1) == [b"1", b"2"]
+    cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": "none"}, reply))
+    cluster.world.run(50)
+    for node in (1, 2, 3):
+        assert value(cluster, node) == [b"2"]
+        listed = cluster.call(partial(cluster.nodes[node].keys, KeysRequest(b"b", values=True)))
+        assert [sibling.value for sibling in listed.results[0].siblings] == [b"2"]
+    seen = cluster.get(2, b"k")
+    assert isinstance(seen, GetResult)
+    assert put(cluster, 3, b"3", context=seen.context, condition=IF_UNCHANGED).done
+
+
+def test_a_replica_that_is_lost_before_the_proposal_leaves_does_not_count() -> None:
+    cluster = a_cluster()
+    first, other = cluster.preference_list(b"k")[0][:2]
+    put(cluster, first, b"1")
+
+    def put_and_lose(reply: Any) -> None:
+        cluster.nodes[first].put(PutRequest(b"b", b"k", b"2"), reply)
+        cluster.cut(first, other)
+
+    assert cluster.call(put_and_lose).done
+    assert value(cluster, first) == [b"2"]
+
+
+def test_without_a_majority_there_is_neither_a_write_nor_a_read() -> None:
+    cluster = a_cluster()
+    put(cluster, 1, b"1")
+    for other in (2, 3):
+        cluster.cut(1, other)
+    assert put(cluster, 1, b"2").kind == "unavailable"
+    assert value(cluster, 1).kind == "unavailable"
+    assert put(cluster, 2, b"3").done and value(cluster, 3) == [b"3"]
+    cluster.heal(introduced=True)
+    cluster.world.run(1_000)
+    assert value(cluster, 1) == [b"3"]
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_another_replica_takes_over(nodes: int) -> None:
+    cluster = a_cluster(nodes)
+    first, second, third = cluster.preference_list(b"k")[0]
+    put(cluster, first, b"1")
+    cluster.kill(first)
+    assert value(cluster, second) == [b"1"]
+    assert put(cluster, third, b"2").done
+    cluster.come_back(first)
+    cluster.world.run(1_000)
+    assert value(cluster, first) == [b"2"]
+    assert put(cluster, first, b"3", condition=IF_PRESENT).before is None
+
+
+def known_to_two(cluster: SmallCluster) -> list[int]:
+    """Put a value that the last of the three replicas does not have. Returns them, in their order."""
+    replicas = list(cluster.preference_list(b"k")[0])
+    put(cluster, replicas[0], b"old")
+    cluster.world.run(50)
+    for other in replicas[:2]:
+        cluster.cut(other, replicas[2])
+    assert put(cluster, replicas[0], b"new").done
+    cluster.world.run(50)
+    return replicas
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize(
+    ("loss", "durability"),
+    [("disk", "os"), ("power", "os"), ("snapshot", "os"), ("snapshot", "fsync"), ("damage", "os")],
+)
+def test_a_replica_that_has_forgotten_votes_again_when_it_has_learned(loss: str, durability: Any) -> None:
+    defaults = BucketProperties(conflicts="none", strict=True, durability=durability)
+    cluster = SmallCluster(3, defaults=defaults, anti_entropy=True)
+    snapshot = dict(cluster.engines[cluster.preference_list(b"k")[0][0]].data)
+    first, second, third = known_to_two(cluster)
+    version = cluster.nodes[second].view.version
+    if loss == "damage":
+        damage(cluster, first, b"k")
+    cluster.kill(first)
+    if loss == "disk":
+        cluster.wipe(first)
+    elif loss == "snapshot":
+        cluster.set_back(first, snapshot, machine_restarts=True)
+    elif loss == "power":
+        cluster.engines[first].lose_power()
+    cluster.kill(second)
+    cluster.heal()
+    cluster.come_back(first)
+    cluster.world.run(20_000)
+    assert value(cluster, third).kind == "unavailable", "the old value has a majority that does not remember"
+    assert put(cluster, third, b"lost").kind in ("unavailable", "unknown"), "it may wait at another replica"
+    cluster.world.run(200)
+    cluster.come_back(second)
+    cluster.world.run(20_000)
+    assert value(cluster, first) == [b"new"]
+    assert cluster.nodes[first].view.version > version
+    cluster.kill(second)
+    assert value(cluster, first) == [b"new"] and put(cluster, first, b"newer").done
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("before", [b"old", b""])
+def test_an_interrupted_write_is_ended(before: bytes) -> None:
+    cluster = a_cluster(level=9)
+    first, second, third = cluster.preference_list(b"k")[0]
+    if before:
+        put(cluster, second, before)
+        cluster.world.run(50)
+    cluster.kill(first)
+    cluster.come_back(first)
+    cluster.world.run(1_000)
+    cluster.nodes[first].put(PutRequest(b"b", b"k", b"new"), lambda result: None)
+    cluster.world.run(1)
+    assert all(cluster.nodes[node].storage.registers.promises.given for node in (second, third))
+    cluster.kill(first)
+    cluster.world.run(15_000)
+    for node in (second, third):
+        assert not cluster.nodes[node].storage.registers.promises.given
+        assert value(cluster, node) == ([before] if before else [])
+
+
+def test_a_promise_that_only_one_replica_has_given_is_ended() -> None:
+    cluster = a_cluster(level=9)
+    first, _, third = cluster.preference_list(b"k")[0]
+    put(cluster, first, b"1")
+    store = promise(cluster, third)
+    put(cluster, first, b"2")
+    cluster.world.run(15_000)
+    assert not store.promises.given
+    put(cluster, first, b"3")
+    cluster.world.run(50)
+    bodies = [cluster.nodes[node].storage.registers.held(stored_key(cluster, b"k")).body for node in (first, third)]
+    assert bodies[0] == bodies[1]
+
+
+def test_a_replica_whose_disk_fails_does_not_vote(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = a_cluster()
+    first, _, third = cluster.preference_list(b"k")[0]
+    put(cluster, first, b"1")
+    cluster.world.run(50)
+    store = promise(cluster, third)
+    cluster.world.run(50)
+    cluster.nodes[third].storage.cache.clear()
+
+    def failing(space: Space, key: bytes) -> bytes | None:
+        raise StorageError("EIO")
+
+    monkeypatch.setattr(cluster.engines[third], "get", failing)
+    assert store.doubts(stored_key(cluster, b"k"))
+
+
+def test_a_promise_outlives_its_process() -> None:
+    cluster = a_cluster(level=9)
+    third = cluster.preference_list(b"k")[0][2]
+    given = promise(cluster, third).promises.given
+    cluster.world.run(50)
+    cluster.kill(third)
+    cluster.come_back(third)
+    assert given and cluster.nodes[third].storage.registers.promises.given == given
+
+
+@pytest.mark.sources
+def test_a_forgotten_promise_is_caught() -> None:
+    with caught("promises-on-registers-are-forgotten-at-a-restart"):
+        test_a_promise_outlives_its_process()
+
+
+def test_a_copy_that_came_by_repair_after_a_promise_is_no_vote() -> None:
+    cluster = a_cluster(level=9)
+    first, _, third = cluster.preference_list(b"k")[0]
+    cluster.cut(first, third)
+    put(cluster, first, b"1")
+    key = stored_key(cluster, b"k")
+    store = promise(cluster, third)
+    store.learn(key, cluster.nodes[first].storage.registers.held(key).body, False, lambda *answer: None, None)
+    assert store.held(key).register is not None and store.doubts(key)
+
+
+@pytest.mark.sources
+def test_a_repaired_copy_that_votes_is_caught() -> None:
+    with caught("a-repaired-copy-counts-as-a-vote"):
+        test_a_copy_that_came_by_repair_after_a_promise_is_no_vote()
+
+
+def test_a_round_ends_with_the_version_of_its_ring() -> None:
+    cluster = a_cluster(level=9)
+    first = cluster.preference_list(b"k")[0][0]
+    put(cluster, first, b"1")
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[first].set_bucket(b"x", {"ttl": "5"}, reply)), Admin)
+    cluster.world.run(1_000)
+    cluster.sent.clear()
+    put(cluster, first, b"2")
+    assert "RegisterAsk" in [type(message).__name__ for _, _, message in cluster.sent]
+
+
+@pytest.mark.sources
+def test_a_round_that_outlives_its_ring_is_caught() -> None:
+    with caught("rounds-outlive-their-ring"):
+        test_a_round_ends_with_the_version_of_its_ring()
+
+
+def test_a_majority_of_each_side_is_needed() -> None:
+    before, after = (1, 2, 3), (3, 4, 5)
+    assert registers.is_majority((before, after), (2, 3, 4))
+    assert not registers.is_majority((before, after), before)
+    assert not registers.is_majority((before, after), after)
+
+
+@pytest.mark.sources
+def test_a_decision_of_one_side_is_caught() -> None:
+    with caught("only-one-side-decides"):
+        test_a_majority_of_each_side_is_needed()
+
+
+@pytest.mark.parametrize("age_ms", [0, 50, 200])
+def test_a_new_cluster_has_registers_from_the_beginning(age_ms: int) -> None:
+    cluster = SmallCluster(3, anti_entropy=True)
+    cluster.world.run(age_ms)
+    cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": "none"}, reply))
+    assert isinstance(put(cluster, 1, b"1"), PutResult)

@@ -1,0 +1,87 @@
+"""Nodes copy their stores at different moments, while transactions run."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.base.keyspace import split_storage_key
+from quorate.base.limits import BACKUP_PAUSE_LEASE_MS
+from quorate.base.ports import Space
+from quorate.dynamo.versions.record import decode_record
+from quorate.interface.backups.merged_records import StoredRecord, merged_records
+from quorate.storage.envelope import unpack
+from quorate.values.plain.results import got
+from quorate.values.transactions.intents import restored
+from quorate.values.transactions.protocol import APPLY, COMMIT
+from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
+
+
+def copy_of(cluster: TransactionCluster, node: int) -> list[StoredRecord]:
+    cluster.call(cluster.nodes[node].backup_pause.seal)
+    stored = cluster.engines[node].data.items()
+    return sorted((key, unpack(key, value)[2]) for (space, key), value in stored if space == Space.DATA)
+
+
+def balances(copies: list[list[StoredRecord]]) -> list[int]:
+    bodies = {split_storage_key(key)[1:]: body for key, body in merged_records(copies)}
+    records = [decode_record(restored(name[1], bodies[name], bodies.get)) for name in sorted(bodies)]
+    return [int(one.value) for record in records for one in got(record, 0, 0).siblings]
+
+
+def pause(cluster: TransactionCluster, nodes: list[int]) -> None:
+    for node in nodes:
+        cluster.call(cluster.nodes[node].backup_pause.drain)
+    for node in nodes:
+        cluster.nodes[node].backup_pause.freeze()
+
+
+@pytest.mark.parametrize(("step", "expected"), [(COMMIT, []), (APPLY, [-3, 3])])
+def test_a_restore_resolves_an_intent_by_its_primary(step: int, expected: list[int]) -> None:
+    cluster = TransactionCluster()
+    cluster.interrupt(1, step)
+    assert balances([copy_of(cluster, node) for node in (2, 3)]) == expected
+
+
+@pytest.mark.parametrize("delay_ms", range(0, 14, 2))
+def test_no_transaction_changes_a_copy_during_the_pause(delay_ms: int) -> None:
+    """The coordinator is not paused, as if the backup could not reach it."""
+    cluster = TransactionCluster()
+    client = cluster.client(1)
+    client.send_multi(TRANSFER)
+    cluster.world.run(delay_ms)
+    pause(cluster, [2, 3])
+    before = [copy_of(cluster, node) for node in (2, 3)]
+    cluster.world.run(300)
+    assert balances([copy_of(cluster, node) for node in (2, 3)]) == balances(before)
+    assert sum(balances(before)) == 0
+
+
+def test_transactions_wait_for_the_pause_and_other_writes_do_not() -> None:
+    cluster = TransactionCluster()
+    pause(cluster, [1, 2, 3])
+    waiting = cluster.client(1)
+    waiting.send_multi(TRANSFER)
+    assert cluster.client(2).call("RPUSH", "b:list", 1) == 1
+    cluster.world.run(1_000)
+    assert not waiting.has_reply()
+    for node in cluster.nodes.values():
+        node.backup_pause.end()
+    assert waiting.reply() == [-3, 3]
+
+
+def test_a_pause_that_is_not_renewed_ends() -> None:
+    cluster = TransactionCluster()
+    pause(cluster, [1, 2, 3])
+    cluster.world.run(BACKUP_PAUSE_LEASE_MS + 1)
+    assert cluster.client(1).multi(TRANSFER) == [-3, 3]
+
+
+def test_transactions_stay_paused_until_the_last_of_two_backups_ends() -> None:
+    cluster = TransactionCluster()
+    node = cluster.nodes[1]
+    pause(cluster, [1])
+    pause(cluster, [1])
+    node.backup_pause.end()
+    assert node.backup_pause.holds and node.storage.registers.frozen
+    node.backup_pause.end()
+    assert not node.backup_pause.holds and not node.storage.registers.frozen

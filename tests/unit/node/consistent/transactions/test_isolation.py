@@ -1,0 +1,170 @@
+"""Transactions on a healthy cluster: clients of different nodes use the same keys."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from hiredis import ReplyError
+
+from quorate.base import limits
+from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS
+from tests.unit.transaction_cluster import TRANSFER, Client, TransactionCluster, rounds
+
+
+@pytest.fixture
+def cluster() -> TransactionCluster:
+    return TransactionCluster()
+
+
+@pytest.mark.slow
+def test_contending_transfers_all_succeed_and_no_reader_sees_half(cluster: TransactionCluster) -> None:
+    transfer = [["MULTI"], *TRANSFER, ["EXEC"]]
+    read, read_in_multi = [["MGET", "b:x", "c:y"]], [["MULTI"], ["GET", "c:y"], ["GET", "b:x"], ["EXEC"]]
+    replies = rounds(cluster, 20, *[transfer] * 6, read, read_in_multi)
+    assert {sum(int(value or 0) for value in pair) for found in replies for pair in found} == {0}
+    assert sorted(pair[1] for found in replies[:6] for pair in found) == list(range(3, 363, 3))
+    cluster.world.run(FORGET_AFTER_MS + 1_000)
+    assert not cluster.pending()
+    assert cluster.counter("transaction_commits") == 160 and cluster.counter("transaction_retries")
+
+
+@pytest.mark.slow
+def test_transactions_and_plain_writes_do_not_starve_each_other(cluster: TransactionCluster) -> None:
+    plain = [[["INCR", key]] for key in ("b:x", "c:y") for _ in range(3)]
+    rounds(cluster, 30, *plain, *[[["MULTI"], *TRANSFER, ["EXEC"]]] * 3, [["MGET", "b:x", "c:y"]])
+    assert cluster.client(1).call("MGET", "b:x", "c:y") == [b"%d" % (90 - 270), b"%d" % (90 + 270)]
+
+
+@pytest.mark.extended
+def test_moved_jobs_are_neither_lost_nor_repeated() -> None:
+    cluster = TransactionCluster()
+    cluster.client(1).call("RPUSH", "b:todo", *range(45))
+    replies = rounds(cluster, 15, *[[["RPOPLPUSH", "b:todo", "c:doing"]]] * 3)
+    jobs = sorted(b"%d" % job for job in range(45))
+    assert sorted(job for found in replies for job in found) == jobs
+    assert sorted(cluster.client(2).call("LRANGE", "c:doing", 0, -1)) == jobs
+
+
+@pytest.mark.extended
+def test_blocking_pops_on_several_keys_take_each_element_once(cluster: TransactionCluster) -> None:
+    cluster.client(1).multi([["RPUSH", "b:high", *range(10)], ["RPUSH", "c:low", *range(10, 30)]])
+    replies = rounds(cluster, 5, *[[["BLPOP", "b:high", "c:low", 0]]] * 6)
+    taken = [[int(element) for _, element in found] for found in replies]
+    assert sorted(element for found in taken for element in found) == list(range(30))
+    assert all(found == sorted(found) for found in taken)
+
+
+@pytest.mark.slow
+def test_commands_on_several_keys_are_never_seen_in_part(cluster: TransactionCluster) -> None:
+    keys = ["b:1", "b:2", "c:3"]
+    writers = [[["MSET", *[word for key in keys for word in (key, value)]]] for value in "pq"]
+    taken = [["MSETNX", *[word for key in keys for word in (key, "r")]]]
+    *_, deleted, counted, read = rounds(
+        cluster, 25, *writers, taken, [["DEL", *keys]], [["EXISTS", *keys]], [["MGET", *keys]]
+    )
+    assert set(deleted) | set(counted) == {0, 3}
+    assert all(len(set(values)) == 1 for values in read)
+
+
+@pytest.mark.slow
+def test_a_moved_value_is_always_in_exactly_one_place(cluster: TransactionCluster) -> None:
+    cluster.client(1).multi([["SADD", "b:s", "m"], ["SET", "b:k", "v"]])
+    there_and_back = [["SMOVE", "b:s", "c:s", "m"], ["SMOVE", "c:s", "b:s", "m"]]
+    renamed = [["RENAME", "b:k", "c:k"], ["RENAMENX", "c:k", "b:k"]]
+    *_, in_sets, in_keys = rounds(
+        cluster, 20, there_and_back, there_and_back, renamed, [["EXISTS", "b:s", "c:s"]], [["EXISTS", "b:k", "c:k"]]
+    )
+    assert set(in_sets) == set(in_keys) == {1}
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("exists", [False, True])
+def test_exactly_one_of_two_clients_that_watch_each_others_key_commits(
+    cluster: TransactionCluster, exists: bool
+) -> None:
+    clients = [cluster.client(1), cluster.client(2)]
+    for turn in range(10):
+        keys = [f"b:{turn}", f"c:{turn}"]
+        if exists:
+            clients[0].call("MSET", keys[0], "free", keys[1], "free")
+        for client in clients:
+            client.call("WATCH", *keys)
+        for client, key in zip(clients, keys, strict=True):
+            client.send_multi([["SET", key, "taken"]])
+        assert [client.reply() for client in clients].count(None) == 1
+
+
+def test_a_key_that_was_only_read_keeps_its_version(cluster: TransactionCluster) -> None:
+    watcher, other = cluster.client(1), cluster.client(2)
+    other.call("SET", "b:read", "v")
+    watcher.call("WATCH", "b:read", "b:absent")
+    assert other.multi([["GET", "b:read"], ["GET", "b:absent"], ["SET", "b:z", 1]]) == [b"v", None, b"OK"]
+    assert watcher.multi([["SET", "c:k", 1]]) == [b"OK"]
+    assert other.call("KEYS", "b:a*") == []
+
+
+def test_the_expiry_of_a_watched_key_stops_the_transaction(cluster: TransactionCluster) -> None:
+    client = cluster.client(1)
+    client.call("SET", "b:lock", "mine", "PX", 100)
+    client.call("WATCH", "b:lock")
+    cluster.world.run(200)
+    assert client.multi(TRANSFER) is None
+    assert client.call("EXISTS", "b:x", "c:y") == 0
+
+
+def test_lifetimes_pass_through_intents(cluster: TransactionCluster) -> None:
+    client = cluster.client(1)
+    client.multi([["SET", "b:a", 1], ["SET", "b:s", 1, "EX", 100], ["HSET", "b:h", "f", 1], ["EXPIRE", "b:h", 50]])
+    client.multi([["SET", "b:a", 2], ["INCR", "b:s"], ["HSET", "b:h", "g", 2]])
+    assert client.multi([["TTL", key] for key in ("b:a", "b:s", "b:h")]) == [-1, 100, 50]
+
+
+def test_the_coordinators_clock_does_not_expire_a_key(cluster: TransactionCluster) -> None:
+    cluster.client(1).call("SET", "b:lock", "held", "PX", 1_000)
+    ahead = cluster.preference_list(b"lock")[0][1]
+    cluster.ports[ahead].skew_ms += 2_000
+    assert cluster.client(ahead).multi([["SET", "b:lock", "mine", "NX"], ["GET", "b:lock"]]) == [None, b"held"]
+
+
+def incremented_around(client: Client, *commands: list[Any]) -> Any:
+    return client.multi([["INCR", "b:k"], *commands, ["DECR", "b:k"]])
+
+
+def test_commands_that_cannot_take_part_leave_the_others_isolated(cluster: TransactionCluster) -> None:
+    assert cluster.client(1).call("KV.BUCKET", "cache", "conflicts=lww") is not None
+    extras = [["KEYS", "other:{t}*"], ["KV.GET", "b:k"], ["EXISTS", "b:k", "cache:x"], ["SET", "cache:x", 1]]
+    jobs = [[["MULTI"], ["INCR", "b:k"], ["DECR", "b:k"], extra, ["EXEC"]] for extra in extras]
+    jobs += [[["MULTI"], extra, ["INCR", "b:k"], ["DECR", "b:k"], ["EXEC"]] for extra in extras]
+    replies = rounds(cluster, 5, *jobs)
+    assert all(reply[:2] == [1, 0] for found in replies[:4] for reply in found)
+    assert all(reply[1:] == [1, 0] for found in replies[4:] for reply in found)
+
+
+def test_a_command_that_would_split_the_transaction_refuses_it(cluster: TransactionCluster) -> None:
+    client = cluster.client(1)
+    assert isinstance(incremented_around(client, ["KV.GET", "b:k"]), ReplyError)
+    assert isinstance(incremented_around(client, ["FLUSHALL"]), ReplyError)
+    client.call("WATCH", "b:k")
+    assert isinstance(client.multi([["KV.PUT", "b:k", "v"]]), ReplyError)
+    assert client.call("EXISTS", "b:k") == 0
+    assert incremented_around(client, ["KV.GET", "b:other"])[::2] == [1, 0]
+
+
+def test_past_a_limit_nothing_is_written(cluster: TransactionCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "ISOLATED_KEYS_MAX", 5)
+    monkeypatch.setattr(limits, "TRANSACTION_REPLIES_BYTES_MAX", 1_000)
+    cluster.run_here(1)  # A leader declines long before the real limits.
+    client, keys = cluster.client(1), [f"b:{at}" for at in range(6)]
+    client.call("SET", "c:large", bytes(400))
+    assert isinstance(client.multi([["SET", key, 1] for key in keys]), ReplyError)
+    assert isinstance(client.multi([["SET", keys[0], 1], *[["GET", "c:large"]] * 3]), ReplyError)
+    assert client.call("EXISTS", *keys) == 0
+
+
+@pytest.mark.slow
+def test_commands_with_too_many_keys_to_reserve_keep_working(cluster: TransactionCluster) -> None:
+    client, keys = cluster.client(1), [f"b:{at}" for at in range(limits.ATOMIC_COMMAND_KEYS_MAX + 1)]
+    client.call("MSET", keys[0], 1, keys[-1], 2)
+    assert client.call("MGET", *keys).count(None) == len(keys) - 2
+    assert client.call("DEL", *keys) == 2

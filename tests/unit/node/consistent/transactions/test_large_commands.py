@@ -1,0 +1,196 @@
+"""MSET, DEL and MGET with more keys than a transaction may reserve."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from hiredis import ReplyError
+from msgspec.structs import replace
+
+from quorate.base import limits
+from quorate.base.failure import Failure
+from quorate.values.elements.changes import IF_UNCHANGED
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import APPLY, COMMIT, PREPARE, CommitRequest
+from tests.unit.transaction_cluster import TransactionCluster, rounds
+
+KEYS = [f"b:{at:02}" for at in range(12)]
+TOO_MANY = [f"b:{at:02}" for at in range(81)]
+
+
+def mset(value: str, keys: list[str] = KEYS) -> list[str]:
+    return ["MSET", *[word for key in keys for word in (key, value)]]
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> TransactionCluster:
+    monkeypatch.setattr(limits, "ATOMIC_COMMAND_KEYS_MAX", 4)
+    monkeypatch.setattr(limits, "ISOLATED_KEYS_MAX", len(TOO_MANY) - 1)
+    return TransactionCluster()
+
+
+def lose_every_race(cluster: TransactionCluster) -> None:
+    put = cluster.nodes[1].put
+
+    def send(request: PutRequest, reply: Any) -> None:
+        if request.step is not None and request.step.action == COMMIT:
+            put(PutRequest(request.bucket, request.key, b"other"), lambda _: put(request, reply))
+        else:
+            put(request, reply)
+
+    cluster.send_steps_by(1, send)
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(("command", "after"), [(mset("new"), b"new"), (["DEL", *KEYS], None)])
+@pytest.mark.parametrize("step", [COMMIT, APPLY])
+def test_the_death_of_the_coordinator_leaves_all_or_nothing(
+    cluster: TransactionCluster, command: list[str], after: bytes | None, step: int
+) -> None:
+    cluster.client(2).call(*mset("old"))
+    kept = cluster.stop_before(1, step)
+    cluster.client(1).send(command)
+    cluster.run_until(lambda: bool(kept))
+    cluster.kill(1)
+    assert cluster.client(2).call("MGET", *KEYS) == [after if step == APPLY else b"old"] * len(KEYS)
+
+
+@pytest.mark.extended
+def test_contending_writers_get_through_and_are_never_seen_in_part(cluster: TransactionCluster) -> None:
+    *_, deleted, read = rounds(cluster, 8, [mset("p")], [mset("q")], [["DEL", *KEYS]], [["MGET", *KEYS]])
+    assert set(deleted) <= {0, len(KEYS)}
+    assert all(len(set(values)) == 1 for values in read)
+
+
+@pytest.mark.slow
+def test_a_read_is_of_one_moment_although_a_few_keys_keep_changing(cluster: TransactionCluster) -> None:
+    cluster.client(1).call(*mset("0"))
+    transfer = [["MULTI"], ["DECR", KEYS[0]], ["INCR", KEYS[-1]], ["EXEC"]]
+    *_, read = rounds(cluster, 30, transfer, transfer, [["MGET", *KEYS]])
+    assert {sum(map(int, values)) for values in read} == {0}
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("busy", [0, 1])
+def test_a_slow_mset_and_the_writer_of_a_busy_key_both_succeed(cluster: TransactionCluster, busy: int) -> None:
+    put, scheduler = cluster.nodes[1].put, cluster.ports[1]
+
+    def send(request: PutRequest, reply: Any) -> None:
+        """The first group of intents takes longer than a put may wait."""
+        is_slow = request.step is not None and request.step.action == PREPARE and request.key == b"30"
+        put(request, (lambda answer: scheduler.call_later(1_200, lambda: reply(answer))) if is_slow else reply)
+
+    cluster.send_steps_by(1, send)
+    client, other, keys = cluster.client(1), cluster.client(2), TOO_MANY[:-1]
+    client.send(mset("new", keys))
+    while not client.has_reply():
+        assert other.call("SET", keys[busy], "other") == b"OK"
+        cluster.world.run(50)
+    assert client.reply() == b"OK"
+    assert set(other.call("MGET", *keys[2:])) == {b"new"}
+
+
+@pytest.mark.slow
+def test_if_every_race_is_lost_mset_writes_nothing_and_del_still_works(cluster: TransactionCluster) -> None:
+    client = cluster.client(1)
+    client.call(*mset("old"))
+    cluster.use_intents(1)  # In one round, an MSET has no race to lose.
+    lose_every_race(cluster)
+    assert str(client.call(*mset("new"))).startswith("OVERLOADED")
+    assert b"new" not in client.call("MGET", *KEYS)
+    assert client.call("DEL", *KEYS) == len(KEYS)
+    assert client.call("EXISTS", *KEYS) == 0
+
+
+def test_a_step_that_a_busy_node_refuses_is_repeated(cluster: TransactionCluster) -> None:
+    put, keys, refusals = cluster.nodes[1].put, TOO_MANY[:-1], [Failure("overloaded", "busy")] * 2
+
+    def send(request: PutRequest, reply: Any) -> None:
+        if refusals and request.step is not None and request.step.action == PREPARE and request.key == b"79":
+            reply(refusals.pop())
+        else:
+            put(request, reply)
+
+    cluster.use_intents(1)
+    cluster.send_steps_by(1, send)
+    assert cluster.client(1).call(*mset("new", keys)) == b"OK" and not refusals
+    assert set(cluster.client(2).call("MGET", *keys)) == {b"new"}
+
+
+def test_past_the_limit_mset_is_refused_and_the_others_keep_working(cluster: TransactionCluster) -> None:
+    client = cluster.client(1)
+    client.call(*mset("old"))
+    assert isinstance(client.call(*mset("new", TOO_MANY)), ReplyError)
+    assert isinstance(client.multi([mset("new", TOO_MANY)])[0], ReplyError)
+    assert client.call("MGET", *TOO_MANY) == [b"old"] * len(KEYS) + [None] * (len(TOO_MANY) - len(KEYS))
+    assert client.call("DEL", *TOO_MANY) == len(KEYS)
+
+
+def reserve(cluster: TransactionCluster, node: int, key: str, ticket: int) -> list[Any]:
+    """The list gets the reply."""
+    replies: list[Any] = []
+    cluster.nodes[node].transactions().reserve((b"b", key[2:].encode()), ticket, 10_000, False, replies.append)
+    return replies
+
+
+@pytest.mark.parametrize("dies", [True, False])
+def test_a_long_reservation_ends_with_its_node(cluster: TransactionCluster, dies: bool) -> None:
+    for key in KEYS:
+        reserve(cluster, 1, key, 1)
+    cluster.world.run(50)
+    if dies:
+        cluster.kill(1)
+    cluster.world.run(2_000)
+    rivals = [reserve(cluster, 2, key, 2) for key in KEYS]
+    cluster.world.run(500)
+    assert all(rivals) == dies
+
+
+@pytest.mark.parametrize("node", [1, 2, 3])
+@pytest.mark.parametrize("command", [("SET", 1), ("INCR",), ("HSET", "f", 1), ("RPUSH", 1)])
+def test_a_long_reservation_gives_way_to_a_write(cluster: TransactionCluster, node: int, command: Any) -> None:
+    reserve(cluster, 1, KEYS[0], 2)
+    cluster.world.run(50)
+    client = cluster.client(node)
+    client.send([command[0], KEYS[0], *command[1:]])
+    cluster.world.run(300)
+    reserve(cluster, 2, KEYS[0], 1)
+    assert not client.has_reply() and client.reply() in (b"OK", 1)
+
+
+@pytest.mark.parametrize("node", [1, 2, 3])
+@pytest.mark.parametrize("reserved_ms", [0, 550])
+def test_patient_intents_give_way_to_a_write(node: int, reserved_ms: int) -> None:
+    """The write may have spent most of its time behind the reservation."""
+    cluster, results = TransactionCluster(), list[Any]()
+    primary, other = [PutRequest(b"b", key[2:].encode(), b"new") for key in KEYS[:2]]
+    found, held = [reserve(cluster, 1, key, 1) for key in KEYS[:2]]
+    cluster.run_until(lambda: bool(found and held))
+    primary = replace(primary, context=found[0].context, condition=IF_UNCHANGED)
+    kept, client = cluster.stop_before(1, COMMIT), cluster.client(node)
+    client.send(["SET", KEYS[1], "other"])
+    cluster.world.run(reserved_ms)
+    cluster.nodes[1].transactions().commit(CommitRequest([primary, other], {}, 1, 4_000), results.append)
+    assert client.reply() == b"OK"
+    cluster.world.run(100)
+    for send in kept:
+        send()
+    cluster.run_until(lambda: bool(results))
+    assert client.call("MGET", *KEYS[:2]) == ([b"new", b"new"] if results[0].done else [None, b"other"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("add", "pop", "end"), [(["ZADD", 1], "ZMPOP", "MIN"), (["RPUSH"], "LMPOP", "LEFT")])
+def test_a_pop_from_many_keys_is_atomic_or_refused(
+    monkeypatch: pytest.MonkeyPatch, add: Any, pop: str, end: str
+) -> None:
+    cluster, keys = TransactionCluster(), [f"b:{at}" for at in range(limits.ATOMIC_COMMAND_KEYS_MAX + 1)]
+    client, other = cluster.client(1), cluster.client(2)
+    client.send([pop, len(keys), *keys, end])
+    cluster.world.run(10)
+    other.multi([(add[0], key, *add[1:], "job") for key in (keys[0], keys[-1])])
+    assert (client.reply() or [b"b:0"])[0] == b"b:0"
+    monkeypatch.setattr(limits, "ISOLATED_KEYS_MAX", len(keys) - 1)
+    assert "at most" in str(client.call(pop, len(keys), *keys, end)) and client.call("EXISTS", keys[-1]) == 1

@@ -1,0 +1,146 @@
+"""Transactions whose coordinator dies or stalls, and what their intents meet afterwards."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.base.failure import Failure
+from quorate.base.limits import COMMIT_RECORD_KEPT_MS
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import APPLY, COMMIT, FORGET, PREPARE
+from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
+
+NOTHING, BOTH = [None, None], [b"-3", b"3"]
+STEPS = [(PREPARE, NOTHING), (COMMIT, NOTHING), (APPLY, BOTH), (FORGET, BOTH)]
+
+
+@pytest.fixture
+def cluster() -> TransactionCluster:
+    return TransactionCluster()
+
+
+@pytest.mark.parametrize("coordinator", [1, 2, 3])
+@pytest.mark.parametrize(("step", "values"), STEPS)
+def test_the_keys_of_a_dead_coordinator_are_usable_at_once(
+    cluster: TransactionCluster, coordinator: int, step: int, values: list[Any]
+) -> None:
+    cluster.interrupt(coordinator, step)
+    client, began_ms = cluster.client(coordinator % 3 + 1), cluster.world.now_ms
+    assert [client.call("GET", key) for key in ("c:y", "b:x")] == values[::-1]
+    assert client.multi(TRANSFER) == ([-6, 6] if values == BOTH else [-3, 3])
+    assert cluster.world.now_ms - began_ms < 500
+
+
+@pytest.mark.parametrize(("step", "values"), STEPS)
+def test_intents_and_marks_go_without_any_request(cluster: TransactionCluster, step: int, values: list[Any]) -> None:
+    cluster.interrupt(1, step)
+    cluster.world.run(2_100)
+    assert not [pending for pending in cluster.pending() if pending.intent]
+    cluster.world.run(COMMIT_RECORD_KEPT_MS + 1_000)
+    assert not cluster.pending()
+    assert cluster.client(2).call("MGET", "b:x", "c:y") == values
+
+
+@pytest.mark.parametrize("command", [["DEL", "b:x"], ["PEXPIRE", "b:x", 1], ["SET", "b:x", "other"]])
+def test_a_mark_survives_writes_of_the_primary(cluster: TransactionCluster, command: list[Any]) -> None:
+    cluster.interrupt(1, APPLY)
+    client = cluster.client(2)
+    client.call(*command)
+    cluster.world.run(5)
+    client.call("GET", "b:x")
+    assert client.call("GET", "c:y") == b"3"
+
+
+@pytest.mark.parametrize("primary", [[], [["SET", "b:x", 0, "EX", 100]], [["INCRBY", "b:x", 0]]])
+def test_a_stalled_commit_that_was_aborted_is_not_applied(cluster: TransactionCluster, primary: list[Any]) -> None:
+    slow, other = cluster.client(1), cluster.client(2)
+    other.multi(primary)
+    kept = cluster.stop_before(1, COMMIT)
+    slow.send_multi(TRANSFER)
+    cluster.run_until(lambda: bool(kept))
+    assert other.call("GET", "c:y") is None
+    assert other.call("INCRBY", "c:y", 100) == 100
+    assert other.call("GET", "b:x") == (b"0" if primary else None)
+    kept.pop()()
+    cluster.run_until(lambda: bool(kept))
+    kept.pop()()
+    assert slow.reply() == [-3, 103]
+    assert (other.call("TTL", "b:x") > 0) == any("EX" in one for one in primary)
+
+
+def test_a_read_does_not_abort_a_stalled_commit(cluster: TransactionCluster) -> None:
+    slow, other = cluster.client(1), cluster.client(2)
+    kept = cluster.stop_before(1, COMMIT)
+    slow.send_multi(TRANSFER)
+    cluster.run_until(lambda: bool(kept))
+    for _ in range(8):
+        assert other.call("MGET", "b:x", "c:y") == NOTHING
+        cluster.world.run(100)
+    kept.pop()()
+    assert slow.reply() == [-3, 3]
+
+
+@pytest.mark.parametrize("arrives", [False, True])
+def test_a_commit_without_an_answer_is_applied_once(cluster: TransactionCluster, arrives: bool) -> None:
+    put, lost, unknown = cluster.nodes[1].put, list[PutRequest](), Failure("unknown", "no answer")
+
+    def lose_first_commit(request: PutRequest, reply: Any) -> None:
+        if lost or request.step is None or request.step.action != COMMIT:
+            put(request, reply)
+            return
+        lost.append(request)
+        put(request, lambda _: reply(unknown)) if arrives else reply(unknown)
+
+    cluster.use_intents(1)
+    cluster.send_steps_by(1, lose_first_commit)
+    assert cluster.client(1).multi(TRANSFER) == [-3, 3]
+    cluster.call(lambda reply: put(lost[0], reply))
+    assert cluster.client(2).call("MGET", "b:x", "c:y") == BOTH
+
+
+@pytest.mark.parametrize(("step", "names"), [(COMMIT, [b"c:{t}old"]), (APPLY, [b"c:{t}new"])])
+def test_listings_show_what_the_primary_has_decided(cluster: TransactionCluster, step: int, names: list[bytes]) -> None:
+    cluster.client(2).call("SET", "c:{t}old", 1)
+    cluster.interrupt(1, step, [["SET", "b:x", 1], ["RENAME", "c:{t}old", "c:{t}new"]])
+    assert cluster.client(2).call("KEYS", "c:{t}*") == names
+
+
+def test_tombstones_with_an_intent_or_a_mark_are_not_collected(cluster: TransactionCluster) -> None:
+    cluster.client(1).call("MSET", "b:x", 1, "c:y", 1)
+    cluster.client(1).call("DEL", "c:y")
+    cluster.world.run(100)
+    kept = cluster.stop_before(1, APPLY)
+    cluster.client(1).multi([["DEL", "b:x"], ["SET", "c:y", 2]])
+    assert kept
+    cluster.apply_tails()
+    node, far_ms = cluster.nodes[2], 1 << 50
+    entries = [(key, node.storage.registers.held(key).digest) for key in node.storage.registers.open]
+    assert len(entries) == 2
+    assert node.collector._confirmable(entries, far_ms) == node.collector._remove(entries, far_ms) == []
+
+
+def test_a_committed_write_does_not_outlive_the_lifetime_that_it_saw(cluster: TransactionCluster) -> None:
+    client = cluster.client(2)
+    client.multi([["HSET", "c:h", "f", 1], ["PEXPIRE", "c:h", 200]])
+    cluster.interrupt(1, APPLY, [["SET", "b:x", 1], ["HSET", "c:h", "g", 2]])
+    cluster.world.run(300)
+    assert client.call("MGET", "b:x") == [b"1"] and client.call("EXISTS", "c:h") == 0
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("bucket", ["b", "c"])
+@pytest.mark.parametrize(("step", "values"), STEPS[1:3])
+def test_a_change_of_conflicts_finishes_transactions_first(
+    cluster: TransactionCluster, bucket: str, step: int, values: list[Any]
+) -> None:
+    kept, client = cluster.stop_before(1, step), cluster.client(2)
+    client.call("MSET", "b:data", 1, "c:data", 1)
+    cluster.client(1).send_multi(TRANSFER)
+    cluster.run_until(lambda: bool(kept))
+    client.call("KV.BUCKET", bucket, "conflicts=siblings")
+    cluster.run_until(
+        lambda: not any(node.bucket_properties(bucket.encode()).serialised for node in cluster.nodes.values())
+    )
+    assert client.call("MGET", "b:x", "c:y") == values

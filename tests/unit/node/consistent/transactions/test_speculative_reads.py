@@ -1,0 +1,110 @@
+"""A transaction starts from its node's own copies. They save rounds, and never change a result."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any
+
+import pytest
+
+from quorate.dynamo.quorum.messages import Read
+from quorate.dynamo.versions.record_types import Context
+from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS
+from quorate.replica.registers.messages import Accept, Prepare
+from quorate.values.intent_types import Step
+from quorate.values.registers.register_values import RegisterValue
+from quorate.values.registers.registers import decode_register
+from quorate.values.requests import PutRequest
+from quorate.values.transactions import intents
+from quorate.values.transactions.protocol import ABORTED, CHECK
+from quorate.values.versions.contexts import context_of
+from tests.unit.fake_store import FakeClock
+from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
+
+
+def test_a_repeated_transaction_on_two_keys_takes_three_writes() -> None:
+    cluster = TransactionCluster(level=9)
+    client = cluster.client(1)
+    client.multi(TRANSFER)
+    cluster.world.run(100)
+    cluster.sent.clear()
+    assert client.multi(TRANSFER) == [-6, 6]
+    cluster.world.run(100)
+    sent = Counter(type(message) for _, _, message in cluster.sent)
+    assert (sent[Read], sent[Prepare], sent[Accept]) == (0, 0, 3 * 2)
+    cluster.world.run(FORGET_AFTER_MS + 1_000)
+    assert not cluster.pending()
+
+
+def test_a_series_on_the_same_keys_syncs_two_writes_of_each_transaction_and_keeps_one_mark() -> None:
+    cluster = TransactionCluster(level=9)
+    client = cluster.client(1)
+    client.multi(TRANSFER)
+    cluster.world.run(100)
+    cluster.sent.clear()
+    for _ in range(5):
+        client.multi(TRANSFER)
+        cluster.world.run(100)
+    synced = Counter(message.synced for *_, message in cluster.sent if isinstance(message, Accept))
+    assert synced == {True: 5 * 2 * 2, False: 5 * 2}
+    assert [len(pending.commit_records) for pending in cluster.pending()] == [1, 1, 1]
+
+
+@pytest.mark.parametrize("command", ["LLEN", "LPOP"])
+def test_only_a_commit_that_pops_leaves_a_receipt(command: str) -> None:
+    cluster = TransactionCluster(level=9)
+    client = cluster.client(1)
+    client.call("RPUSH", "b:jobs", "job")
+    cluster.sent.clear()
+    client.multi([*TRANSFER, (command, "b:jobs")])
+    cluster.world.run(100)
+    records = [decode_register(message.body) for *_, message in cluster.sent if isinstance(message, Accept)]
+    committed = [record for record in records if record.pending is not None and record.pending.commit_records]
+    results = [one for record in committed for sender in record.senders for one in sender.results if one.attempt]
+    assert committed and bool(results) == (command == "LPOP")
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(
+    ("commands", "replies"),
+    [
+        (TRANSFER, [7, 23]),
+        ([("GET", "b:x"), ("GET", "c:y")], [b"10", b"20"]),
+        ([("GET", "b:x"), ("STRLEN", "b:x")], [b"10", 2]),
+        ([("GET", "b:x"), ("SETNX", "b:gone", 1)], [b"10", 1]),
+        ([("EVAL", "return redis.call('GET', redis.call('GET', KEYS[1]))", 1, "b:pointer")], [b"20"]),
+    ],
+)
+@pytest.mark.parametrize("watches", [False, True])
+def test_outdated_copies_do_not_show(commands: list[Any], replies: list[Any], watches: bool) -> None:
+    cluster = TransactionCluster()
+    keys = {"b:x": 10, "c:y": 20, "b:pointer": "c:y"}
+    writer = cluster.client(2)
+    for key in [*keys, "b:gone"]:
+        writer.call("SET", key, "old")
+    cluster.world.run(10)
+    cluster.cut(1, 2)
+    cluster.cut(1, 3)
+    for key, value in keys.items():
+        writer.call("SET", key, value)
+    writer.call("DEL", "b:gone")
+    cluster.heal(introduced=True)
+    client = cluster.client(1)
+    assert cluster.nodes[1].transactions().read_speculatively((b"b", b"x")).siblings[0].value == b"old"
+    if watches:
+        client.call("WATCH", "b:x")
+    assert client.multi(commands) == replies
+
+
+@pytest.mark.parametrize(("expected", "is_written"), [({7: 1}, False), ({7: 129}, True), ({7: 65, 8: 1}, True)])
+def test_a_verdict_rules_out_a_version_that_could_still_be_decided(expected: dict[int, int], is_written: bool) -> None:
+    def value_of(base: Any, actor: int) -> RegisterValue:
+        return RegisterValue(lambda record: (actor, context_of(record).time + 1), FakeClock(), b"\0\0\1bx", base, 0)
+
+    before = value_of(None, 7)
+    for _ in range(2):
+        before.apply(PutRequest(b"b", b"x", b"value"))
+    assert before.record.clock == {7: 65}
+    value = value_of(before.record, 9)
+    verdict = intents.apply(value, PutRequest(b"b", b"x", context=Context(expected), step=Step(CHECK, 1)))
+    assert verdict.outcomes == (ABORTED,) and value.changed == is_written

@@ -1,0 +1,243 @@
+"""Change feeds on a small cluster: replaying a feed rebuilds the bucket, whatever has happened to the members."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import pytest
+from hiredis import ReplyError
+
+from quorate.base.options import NodeOptions
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.versions.record import EMPTY_CONTEXT
+from quorate.interface.store import MembershipChange
+from quorate.values.transactions.protocol import APPLY
+from tests.unit.cluster_client import ClusterClient, call, server_of
+from tests.unit.indexed_bucket import KEYS, change_something, create, fill, put, rows
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.resp_session import FakeTransport, Session, command, parse_replies
+from tests.unit.transaction_cluster import TransactionCluster
+from tests.unit.user_examples import PASSWORD, user
+
+
+def turn_on(cluster: MembershipCluster) -> None:
+    assert isinstance(call(cluster, "KV.FEED", "ON", "b"), bytes)
+    cluster.world.run(500)
+
+
+class Reader:
+    """Keeps a copy of bucket b."""
+
+    def __init__(self, cluster: MembershipCluster, cursor: str = "") -> None:
+        self.cluster, self.cursor = cluster, cursor
+        self.copy: dict[str, list[bytes]] = {}
+        self.events: dict[str, str] = {}
+
+    def page(self, node: int = 1, limit: int = 7) -> Any:
+        """Whether more changes are waiting, or the error."""
+        reply = call(self.cluster, "KV.CHANGES", "b", "CURSOR", self.cursor, "LIMIT", limit, node=node)
+        if isinstance(reply, ReplyError):
+            return reply
+        assert len(reply[1]) <= limit
+        self.cursor = reply[0].decode()
+        for key, event, (_, siblings) in reply[1]:
+            self.events[key.decode()] = event.decode()
+            self.copy[key.decode()] = [sibling[0] for sibling in siblings]
+        return reply[2]
+
+    def catch_up(self, node: int = 1) -> dict[str, str]:
+        """The last event of each key that has changed."""
+        self.events = {}
+        for _ in range(100):
+            more = self.page(node)
+            assert isinstance(more, int), more
+            if not more:
+                return self.events
+        raise AssertionError("the feed does not end")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("conflicts", "seed", "regions"),
+    [
+        ("siblings", 1, 1),
+        *[
+            pytest.param(conflicts, seed, regions, marks=pytest.mark.slow)
+            for conflicts, seed, regions in [("none", 2, 1), ("lww", 3, 2), ("none", 4, 2)]
+        ],
+    ],
+)
+def test_a_replay_rebuilds_the_bucket_through_kills_partitions_and_a_join(
+    conflicts: Any, seed: int, regions: int
+) -> None:
+    rng, size = random.Random(seed), 2 + 2 * regions
+    cluster = MembershipCluster(
+        size,
+        anti_entropy=True,
+        defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"),
+        options=NodeOptions(page_fanout=2),
+        regions=["eu", "us"][:regions],
+    )
+    reader = Reader(cluster)
+
+    def work() -> None:
+        for _ in range(12):
+            change_something(cluster, rng)
+            change_something(cluster, rng)
+            reader.page(rng.choice(cluster.running()), limit=rng.choice([1, 5]))
+
+    def check() -> None:
+        cluster.world.run(3_000)
+        reader.catch_up(rng.choice(cluster.running()))
+        for key in KEYS:
+            assert reader.copy.get(key, []) == [row[0] for row in call(cluster, "KV.GET", f"b:{key}")[1]], key
+
+    fill(cluster)
+    turn_on(cluster)
+    work()
+    cluster.kill(3)
+    work()
+    cluster.come_back(3)
+    check()
+    for other in range(1, size):
+        cluster.cut(other, size)
+    work()
+    cluster.heal()
+    check()
+    cluster.begin(1, MembershipChange("join", cluster.wait_to_join(size + 1, region="eu").name))
+    work()
+    cluster.until_steady()
+    check()
+    cluster.wipe(2)
+    work()
+    cluster.come_back(2)
+    cluster.world.run(10_000)
+    check()
+
+
+def test_a_member_that_lost_the_end_of_its_list_hides_no_later_change() -> None:
+    cluster = MembershipCluster(1)
+    turn_on(cluster)
+    reader, earlier = Reader(cluster), dict(cluster.engines[1].data)
+    fill(cluster)
+    reader.catch_up()
+    cluster.kill(1)
+    cluster.set_back(1, earlier, machine_restarts=True)
+    cluster.boot(1)
+    cluster.run_until(lambda: cluster.nodes[1].serves, "it serves")
+    put(cluster, "later", 1)
+    assert reader.catch_up() == {"later": "set"}
+
+
+def test_a_restart_repeats_nothing_and_now_skips_the_past() -> None:
+    cluster = MembershipCluster()
+    fill(cluster)
+    turn_on(cluster)
+    reader = Reader(cluster, "now")
+    assert reader.catch_up() == {}
+    cluster.kill(2)
+    cluster.come_back(2)
+    cluster.world.run(1_000)
+    call(cluster, "DEL", "b:k01")
+    assert reader.catch_up(2) == {"k01": "del"}
+
+
+def test_the_expiry_of_each_sibling_is_a_change() -> None:
+    cluster = MembershipCluster(1)
+    turn_on(cluster)
+    reader = Reader(cluster)
+    for seconds in (1, 2):
+        cluster.put(1, b"k", b"%d" % seconds, EMPTY_CONTEXT, ttl_ms=1_000 * seconds)
+    for event, values in (("set", [b"1", b"2"]), ("set", [b"2"]), ("expired", [])):
+        assert (reader.catch_up(), reader.copy) == ({"k": event}, {"k": values})
+        cluster.world.run(1_300)
+
+
+def test_a_committed_transaction_is_listed_although_its_coordinator_died() -> None:
+    cluster = TransactionCluster()
+    turn_on(cluster)
+    reader = Reader(cluster)
+    cluster.interrupt(1, APPLY, [("SET", "b:x", 1), ("SET", "b:y", 2)])
+    cluster.run_until(lambda: not cluster.pending(), 60_000)
+    assert reader.catch_up(2) == {"x": "set", "y": "set"}
+
+
+def test_a_delete_is_listed_after_its_tombstone_is_removed_and_then_nothing_is_left() -> None:
+    cluster = MembershipCluster(1, options=NodeOptions(grace_ms=20_000, sweep_interval_ms=1_000, collect_quiet_ms=100))
+    turn_on(cluster)
+    old, empty = Reader(cluster), len(rows(cluster))
+    put(cluster, "k", 1)
+    old.catch_up()
+    call(cluster, "DEL", "b:k")
+    cluster.run_until(lambda: cluster.bodies(b"k") == [None], "the tombstone is removed", step_ms=500)
+    assert Reader(cluster).catch_up() == {"k": "del"}
+    assert "too old" in str(old.page())
+    cluster.run_until(lambda: len(rows(cluster)) == empty, "the entry is removed", step_ms=500)
+
+
+def test_cursors_that_cannot_be_honoured_are_refused() -> None:
+    cluster = MembershipCluster()
+    assert isinstance(Reader(cluster).page(), ReplyError)
+    for commands in ([("KV.DROP", "b")], [("KV.FEED", "OFF", "b"), ("KV.FEED", "ON", "b")]):
+        turn_on(cluster)
+        reader = Reader(cluster)
+        reader.catch_up()
+        assert isinstance(Reader(cluster, "A" + reader.cursor[1:]).page(), ReplyError)
+        for one in commands:
+            call(cluster, *one)
+        cluster.world.run(500)
+        assert isinstance(reader.page(), ReplyError)
+        assert Reader(cluster).page() == 0
+    cluster.kill(2)
+    cluster.kill(3)
+    assert isinstance(Reader(cluster).page(), ReplyError)
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+@pytest.mark.parametrize("level", [9, 10])
+def test_each_change_and_expiry_is_notified_once(conflicts: Any, level: int) -> None:
+    cluster = MembershipCluster(defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"), level=level)
+    turn_on(cluster)
+    server, transport = server_of(cluster, 2), FakeTransport()
+    connection = server.connect()
+    connection.connection_made(transport)
+    connection.data_received(command("SUBSCRIBE", "__keyspace@0__:b:k", "__keyevent@0__:expired"))
+    cluster.world.run(100)
+    for one in (("SET", "b:k", 1), ("DEL", "b:k"), ("SET", "b:k", 2, "PX", 700), ("SET", "other:k", 1, "PX", 1)):
+        call(cluster, *one)
+        cluster.world.run(500)
+    cluster.world.run(1_000)
+    messages = [reply[2] for reply in parse_replies(b"".join(transport.written)) if reply[0] == b"message"]
+    assert messages == [b"set", b"del", b"set", b"expired", b"b:k"]
+    connection.data_received(command("UNSUBSCRIBE"))
+    cluster.world.run(500)
+    assert not server.subscriptions.notifying
+
+
+def test_a_user_learns_nothing_of_a_bucket_that_it_may_not_read() -> None:
+    cluster = MembershipCluster(1)
+    create(cluster)
+    turn_on(cluster)
+    server, received = server_of(cluster, 1), {}
+    server.logins.renew({"in": user(read=("b", "__key*")), "out": user(read=("c", "__key*"))})
+    for name in ("in", "out"):
+        session = Session(server=server)
+        session.connection.data_received(command("AUTH", name, PASSWORD))
+        cluster.world.run(1_000)
+        for one in (
+            ("KV.QUERY", "b", "n"),
+            ("KV.CHANGES", "b"),
+            ("KV.INDEX", "LIST", "b"),
+            ("KV.INDEX", "DROP", "b", "n"),
+        ):
+            session.connection.data_received(command(*one))
+        session.connection.data_received(command("PSUBSCRIBE", "__keyevent@0__:*"))
+        cluster.world.run(100)
+        received[name] = session.transport.written
+    assert ClusterClient(cluster, server).call("SET", "b:k", 1) == b"OK"
+    cluster.world.run(500)
+    allowed, refused = [parse_replies(b"".join(written))[1:] for written in received.values()]
+    assert [str(reply).startswith("NOPERM") for reply in allowed] == [False, False, False, True, False, False]
+    assert allowed[-1][-1] == b"b:k"
+    assert [str(reply).startswith("NOPERM") for reply in refused] == [True, True, True, True, False]

@@ -1,0 +1,309 @@
+"""Secondary indexes on a small cluster: a query finds what a scan finds, whatever has happened to the replicas."""
+
+from __future__ import annotations
+
+import json
+import random
+from functools import partial
+from typing import Any
+
+import pytest
+from hiredis import ReplyError
+from msgspec.structs import replace
+
+from quorate.base.keyspace import stored_bucket
+from quorate.base.options import NodeOptions
+from quorate.base.steps import Wait
+from quorate.data import paged_reads
+from quorate.dynamo.requests import GetResult
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.interface.store import MembershipChange
+from quorate.node.queries.indexes import entries, lookup
+from quorate.node.queries.indexes.builds import STATES
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import APPLY, COMMIT
+from tests.unit.cluster_client import call
+from tests.unit.indexed_bucket import KEYS, change_something, create, fill, indexes, put, rows, until_ready
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.transaction_cluster import TransactionCluster
+
+
+def query(cluster: MembershipCluster, *options: Any, node: int = 1) -> list[str]:
+    keys, cursor = [], ""
+    while True:
+        page = call(cluster, "KV.QUERY", "b", "n", *options, "CURSOR", cursor, node=node)
+        assert isinstance(page, list), page
+        keys, cursor = keys + [key.decode() for key in page[1]], page[0].decode()
+        if not cursor:
+            return keys
+
+
+def scan(cluster: MembershipCluster) -> list[tuple[int, str]]:
+    """What the index should hold, from a read of every key."""
+    found = set()
+    for key in KEYS:
+        if call(cluster, "TYPE", f"b:{key}") == b"hash":
+            number = call(cluster, "HGET", f"b:{key}", "n")
+            found |= set() if number is None else {(int(number), key)}
+        else:
+            found |= {(json.loads(row[0])["n"], key) for row in call(cluster, "KV.GET", f"b:{key}")[1]}
+    return sorted(found)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("conflicts", "seed", "regions"),
+    [
+        ("siblings", 1, 1),
+        ("none", 2, 1),
+        *[
+            pytest.param(conflicts, seed, regions, marks=pytest.mark.slow)
+            for conflicts, seed, regions in [("lww", 3, 1), ("siblings", 4, 2), ("none", 5, 2)]
+        ],
+    ],
+)
+def test_an_index_equals_a_scan_through_kills_partitions_and_a_join(conflicts: Any, seed: int, regions: int) -> None:
+    rng, size = random.Random(seed), 2 + 2 * regions
+    cluster = MembershipCluster(
+        size,
+        anti_entropy=True,
+        defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"),
+        options=NodeOptions(page_fanout=2),
+        regions=["eu", "us"][:regions],
+    )
+
+    def work() -> None:
+        for _ in range(25):
+            change_something(cluster, rng)
+
+    def check() -> None:
+        cluster.world.run(3_000)
+        expected, node = scan(cluster), rng.choice(cluster.running())
+        assert expected
+        assert query(cluster, "LIMIT", 5, node=node) == [key for _, key in expected]
+        within = [key for number, key in reversed(expected) if 0 <= number < 7]
+        assert query(cluster, "FROM", 0, "TO", 7, "REV", "LIMIT", 3, node=node) == within
+
+    work()
+    cluster.kill(3)  # It learns of the index when it returns.
+    call(cluster, "KV.INDEX", "CREATE", "b", "n", "n", "NUMBER")
+    work()
+    until_ready(cluster)
+    cluster.come_back(3)
+    check()
+    for other in range(1, size):
+        cluster.cut(other, size)
+    work()
+    cluster.heal()
+    check()
+    cluster.begin(1, MembershipChange("join", cluster.wait_to_join(size + 1, region="eu").name))
+    work()
+    cluster.until_steady()
+    check()
+    cluster.wipe(2)
+    work()
+    cluster.come_back(2)
+    cluster.world.run(10_000)
+    check()
+
+
+def test_a_query_sees_each_acknowledged_write_and_no_outdated_entry() -> None:
+    cluster = MembershipCluster(defaults=BucketProperties(strict=True))
+    create(cluster)
+    put(cluster, "k", 1)
+    cluster.kill(3)
+    put(cluster, "k", 2)
+    cluster.kill(1)
+    cluster.come_back(3)
+    assert query(cluster, "EQ", 1, node=3) == []
+    assert query(cluster, "EQ", 2, node=3) == ["k"]
+    cluster.kill(2)
+    assert isinstance(call(cluster, "KV.QUERY", "b", "n", node=3), ReplyError)
+
+
+@pytest.mark.parametrize("remembered_bytes", [1 << 20, 0])
+def test_a_key_that_moves_backwards_between_two_listings_is_not_lost(
+    monkeypatch: pytest.MonkeyPatch, remembered_bytes: int
+) -> None:
+    """If the replicas have forgotten where the key was, the page ends before its second listing."""
+    monkeypatch.setattr(entries, "KEPT_BYTES_MAX", remembered_bytes)
+    monkeypatch.setattr(lookup, "SPARE_ENTRIES", -98)  # Each listing has at most three entries.
+    cluster = MembershipCluster(3)
+    create(cluster)
+    for number, key in enumerate(KEYS[:5], start=1):
+        put(cluster, key, number)
+    cluster.world.run(2_000)
+    page, moved = lookup.Lookup.page, []
+
+    async def page_after_a_move(self: lookup.Lookup, request: Any) -> Any:
+        if request.age_ms and not moved:
+            write = PutRequest(b"b", KEYS[4].encode(), b'{"n": 0}', w=3)
+            moved.append(await Wait(partial(cluster.nodes[2].put, write)))
+        return await page(self, replace(request, limit=101))
+
+    monkeypatch.setattr(lookup.Lookup, "page", page_after_a_move)
+    cursor, keys = call(cluster, "KV.QUERY", "b", "n", "FROM", 0)
+    expected = [KEYS[4], *KEYS[:4]] if remembered_bytes else KEYS[:3]
+    assert ([key.decode() for key in keys], bool(cursor)) == (expected, not remembered_bytes)
+
+
+def test_a_hash_that_is_too_large_to_send_does_not_end_a_query(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(paged_reads, "ONE_VALUE_BYTES_MAX", 10)
+    cluster = MembershipCluster(3, options=NodeOptions(page_fanout=2))
+    create(cluster)
+    call(cluster, "HSET", "b:large", "n", 1, *[part for field in range(20) for part in (field, "x")])
+    put(cluster, "small", 2)
+    _, found = call(cluster, "KV.QUERY", "b", "n", "FROM", 0, "VALUES")
+    assert [(key, len(siblings)) for key, (_, siblings) in found] == [(b"large", 0), (b"small", 1)]
+
+
+def test_a_query_removes_the_entries_of_expired_keys_until_they_are_written_again() -> None:
+    cluster = MembershipCluster(3)
+    create(cluster)
+    for number, key in enumerate(KEYS):
+        put(cluster, key, number, "PX", 3_600_000 if number >= 20 else 1_000)
+    cluster.world.run(2_000)
+    before = len(rows(cluster))
+    for _ in range(2):
+        assert query(cluster, "FROM", 0, "LIMIT", 2) == KEYS[20:]
+        assert len(rows(cluster)) < before // 3
+    put(cluster, KEYS[10], 10)
+    assert query(cluster, "FROM", 0, "LIMIT", 2) == [KEYS[10], *KEYS[20:]]
+
+
+def test_keys_return_to_the_index_after_a_fast_clock_is_corrected() -> None:
+    cluster = MembershipCluster(1)
+    create(cluster)
+    for number, key in enumerate(KEYS):
+        put(cluster, key, number, "EX", 9_000 if number >= 20 else 600)
+    cluster.world.run(5_000)
+    cluster.wait(hours=1)
+    assert query(cluster, "FROM", 0, "LIMIT", 2) == KEYS[20:]
+    cluster.kill(1)
+    cluster.wait(hours=-1)
+    cluster.come_back(1)
+    cluster.world.run(5_000)
+    assert "being built" in str(call(cluster, "KV.QUERY", "b", "n", "FROM", 0))
+    until_ready(cluster)
+    assert query(cluster, "FROM", 0) == KEYS
+
+
+def test_a_field_of_a_paged_hash_is_indexed() -> None:
+    cluster = MembershipCluster(4, options=NodeOptions(page_fanout=2))
+    call(cluster, "HSET", "b:k", "n", 1, *range(200))
+    create(cluster)
+    call(cluster, "HINCRBY", "b:k", "n", 2)
+    found = cluster.get(1, b"k")
+    assert isinstance(found, GetResult) and found.collection is not None and found.collection.is_paged
+    for node in cluster.nodes:
+        assert (query(cluster, "EQ", 1, node=node), query(cluster, "EQ", 3, node=node)) == ([], ["k"])
+
+
+def test_a_key_is_listed_under_each_sibling() -> None:
+    cluster = MembershipCluster()
+    create(cluster)
+    for number in (1, 2):
+        call(cluster, "KV.PUT", "b:k", json.dumps({"n": number}), "CTX", "")
+    assert query(cluster, "EQ", 1) == query(cluster, "EQ", 2) == ["k"]
+
+
+@pytest.mark.parametrize(("step", "shown"), [(COMMIT, 1), (APPLY, 2)])
+def test_a_query_sees_an_interrupted_transaction_whole_or_not_at_all(step: int, shown: int) -> None:
+    cluster = TransactionCluster()
+    create(cluster)
+    for key in "xy":
+        put(cluster, key, 1)
+    call(cluster, "HSET", "b:z", "n", 1)
+    commands = [("SET", "b:x", '{"n": 2}'), ("SET", "b:y", '{"n": 2}'), ("HINCRBY", "b:z", "n", 1)]
+    cluster.interrupt(1, step, commands)
+    assert query(cluster, "EQ", shown, node=2) == ["x", "y", "z"]
+    assert query(cluster, "EQ", 3 - shown, node=2) == []
+
+
+def test_a_backfill_refuses_queries_and_continues_after_a_kill() -> None:
+    cluster = MembershipCluster(1, partitions=256)
+    fill(cluster)
+    node = cluster.nodes[1]
+    node.indexes.backfill.stop()
+    call(cluster, "KV.INDEX", "CREATE", "b", "n", "n", "NUMBER")
+    assert isinstance(call(cluster, "KV.QUERY", "b", "n"), ReplyError)
+    assert (indexes(cluster)[0]["state"], indexes(cluster)[0]["progress"]) == ("building", 0)
+    cluster.kill(1)
+    cluster.boot(1)
+    until_ready(cluster)
+    assert query(cluster) == KEYS
+
+
+def test_a_store_that_was_rebuilt_builds_its_indexes_again() -> None:
+    cluster = MembershipCluster(1)
+    create(cluster)
+    fill(cluster)
+    before, lost = len(rows(cluster)), rows(cluster)[::3]
+    cluster.kill(1)
+    cluster.set_back(1, {at: row for at, row in cluster.engines[1].data.items() if at[1] not in lost}, False)
+    cluster.boot(1)
+    cluster.world.run(10_000)
+    assert query(cluster) == KEYS
+    assert len(rows(cluster)) == before
+
+
+def test_an_index_follows_loads_and_rollbacks_and_refuses_older_cursors() -> None:
+    cluster = MembershipCluster()
+    fill(cluster)
+    swap = partial(call, cluster, "KV.SWAP")
+    staged = json.loads(swap("STAGE", "b"))["staged"]
+    cluster.call(partial(cluster.nodes[1].put, PutRequest(stored_bucket(b"b", staged), b"new", b'{"n": 1}')))
+    create(cluster)
+    cursor = call(cluster, "KV.QUERY", "b", "n", "LIMIT", 2)[0].decode()
+    assert isinstance(call(cluster, "KV.QUERY", "b", "n", "REV", "CURSOR", cursor), ReplyError)
+    swap("COMMIT", "b", staged)
+    assert query(cluster) == ["new"]
+    assert isinstance(call(cluster, "KV.QUERY", "b", "n", "CURSOR", cursor), ReplyError)
+    swap("ROLLBACK", "b")
+    assert query(cluster) == KEYS
+
+
+@pytest.mark.parametrize("command", [("KV.INDEX", "DROP", "b", "n"), ("KV.DROP", "b")])
+def test_no_rows_are_left_behind(command: tuple[str, ...]) -> None:
+    cluster = MembershipCluster()
+    create(cluster)
+    fill(cluster)
+    assert len(rows(cluster)) == 2 * 3 * len(KEYS)
+    call(cluster, *command)
+    cluster.run_until(lambda: not rows(cluster), "the rows are removed")
+    assert bool(rows(cluster, STATES)) == (command[0] == "KV.DROP")
+
+
+def test_what_is_refused() -> None:
+    cluster = MembershipCluster(1)
+    create(cluster)
+    create(cluster)
+    for command in (
+        ("KV.INDEX", "CREATE", "b", "n", "other"),
+        ("KV.INDEX", "CREATE", "b", "a b", "n"),
+        ("KV.INDEX", "CREATE", "b", "m", ""),
+        ("KV.INDEX", "CREATE", "b", "m", "n", "DATE"),
+        ("KV.QUERY", "b", "m"),
+        ("KV.QUERY", "b", "n", "EQ", "one"),
+        ("KV.QUERY", "b", "n", "EQ", 1, "TO", 2),
+        ("KV.QUERY", "b", "n", "CURSOR", "x"),
+    ):
+        assert isinstance(call(cluster, *command), ReplyError), command
+    assert query(cluster, "FROM", 2, "TO", 1) == []
+    assert [index["name"] for index in indexes(cluster)] == ["n"]
+
+
+def test_an_index_is_not_ready_while_a_silent_node_may_be_building_it() -> None:
+    cluster = MembershipCluster(3)
+    fill(cluster)
+    cluster.nodes[3].indexes.backfill.stop()
+    call(cluster, "KV.INDEX", "CREATE", "b", "n", "n", "NUMBER")
+    cluster.world.run(2_000)
+    cluster.muted.add(3)
+    assert indexes(cluster)[0]["state"] == "building"
+    cluster.kill(3)
+    until_ready(cluster)
+    assert query(cluster) == KEYS
+    cluster.kill(2)
+    cluster.world.run(100)
+    assert indexes(cluster)[0]["state"] == "building"

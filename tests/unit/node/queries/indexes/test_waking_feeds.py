@@ -1,0 +1,75 @@
+"""Idle readers of a change feed send nothing, and a write at any member wakes them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from hiredis import ReplyError
+
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.interface.feeds import POLL_MS, WAIT_MS_MAX
+from quorate.node.queries.indexes.messages import FeedAsk, FeedChanged
+from tests.unit.cluster_client import ClusterClient, call, server_of
+from tests.unit.exchange_cluster import sent
+from tests.unit.membership_cluster import MembershipCluster
+
+
+def waiting(cluster: MembershipCluster, node: int = 1) -> ClusterClient:
+    reader = ClusterClient(cluster, server_of(cluster, node))
+    reader.send("KV.CHANGES", "b", "CURSOR", "now", "WAIT", WAIT_MS_MAX)
+    return reader
+
+
+def with_feed(size: int = 3, **more: Any) -> MembershipCluster:
+    cluster = MembershipCluster(size, **more)
+    call(cluster, "KV.FEED", "ON", "b")
+    cluster.world.run(500)
+    cluster.sent.clear()
+    return cluster
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+@pytest.mark.parametrize("idle_ms", [5, 2_000])
+def test_a_write_wakes_the_readers_of_all_nodes(conflicts: Any, idle_ms: int) -> None:
+    cluster = with_feed(4, defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"))
+    readers = [waiting(cluster, node) for node in (1, 1, 2, 3, 4)]
+    cluster.world.run(idle_ms)
+    assert len(sent(cluster, FeedAsk)) == 3 * len(readers)
+    began_ms = cluster.world.now_ms
+    call(cluster, "SET", "b:k", 1)
+    assert [reader.receive()[1][0][:2] for reader in readers] == [[b"k", b"set"]] * len(readers)
+    assert cluster.world.now_ms - began_ms < 3 * POLL_MS
+
+
+def test_an_expiry_wakes_a_reader_and_later_writes_send_no_further_wake_up() -> None:
+    cluster = with_feed()
+    call(cluster, "SET", "b:k", 1, "PX", 1_000)
+    cluster.world.run(300)
+    assert waiting(cluster).receive()[1][0][:2] == [b"k", b"expired"]
+    cluster.world.run(500)
+    cluster.sent.clear()
+    for number in range(10):
+        call(cluster, "SET", "b:k", number)
+    assert len(sent(cluster, FeedChanged)) <= 2
+
+
+def test_a_wait_ends_with_its_time_or_with_the_feed() -> None:
+    cluster = with_feed()
+    began_ms = cluster.world.now_ms
+    assert waiting(cluster).receive()[1:] == [[], 0]
+    assert cluster.world.now_ms - began_ms == pytest.approx(WAIT_MS_MAX, abs=10)
+    reader = waiting(cluster)
+    cluster.world.run(500)
+    call(cluster, "KV.FEED", "OFF", "b")
+    assert isinstance(reader.receive(), ReplyError)
+
+
+def test_beside_the_previous_release_readers_poll() -> None:
+    cluster = with_feed(level=9)
+    began_ms = cluster.world.now_ms
+    waiting(cluster).receive()
+    assert POLL_MS <= cluster.world.now_ms - began_ms < 2 * POLL_MS
+    call(cluster, "SET", "b:k", 1)
+    cluster.world.run(500)
+    assert not sent(cluster, FeedChanged)

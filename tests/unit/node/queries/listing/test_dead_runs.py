@@ -1,0 +1,129 @@
+"""Listings jump over deleted keys, and still show exactly the decided values."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from functools import partial, reduce
+from operator import xor
+from typing import Any
+
+import pytest
+
+from quorate.base.keyspace import ALL_BUCKETS
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.interface.store import KeysRequest
+from quorate.net.messages import PeerMessage
+from quorate.node.queries.listing import dead_runs, scanner
+from quorate.node.queries.listing.dead_runs import Crossing, DeadRuns
+from quorate.node.queries.listing.listing import SETTLED_MS
+from quorate.node.queries.listing.messages import Scan
+from quorate.replica.registers.messages import Accept
+from tests.unit.small_cluster import SmallCluster
+
+RUN, SCANNED_MAX, DELETED = 4, 8, 40
+
+
+@pytest.fixture(autouse=True)
+def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dead_runs, "RUN_RECORDS", RUN)
+    monkeypatch.setattr(scanner, "LISTED_RECORDS_MAX", SCANNED_MAX)
+
+
+def name(number: int) -> bytes:
+    return b"{t}%03d" % number
+
+
+class Queue(SmallCluster):
+    """Keys 0 and 41 are live, and the keys between them are deleted."""
+
+    deaf: tuple[int, ...] = ()
+
+    def __init__(self, conflicts: Any = "none", **more: Any) -> None:
+        super().__init__(defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"), **more)
+        for number in range(DELETED + 2):
+            self.put(1, name(number), b"v")
+        for number in range(1, DELETED + 1):
+            self.delete(1, name(number), None)
+        self.world.run(2 * SETTLED_MS)
+
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
+        if not (target in self.deaf and isinstance(message, Accept)):
+            super().transmit(sender, target, message)
+
+    def listed(self, node: int = 1, bucket: bytes = b"b", **more: Any) -> list[int]:
+        request = KeysRequest(bucket, b"{t}" if bucket else b"", **more)
+        self.sent.clear()
+        page = self.call(partial(self.nodes[node].keys, request))
+        assert not page.cursor
+        return sorted(int(key[-3:]) for key in page.keys)
+
+    def scans(self) -> int:
+        return sum(isinstance(message, Scan) for _, _, message in self.sent)
+
+
+@pytest.mark.parametrize("conflicts", ["none", "siblings"])
+def test_one_request_crosses_the_deleted_keys_and_finds_one_that_is_written_again(conflicts: str) -> None:
+    queue = Queue(conflicts)
+    for node, reverse in ((1, False), (2, True), (3, False)):
+        for _ in range(4):  # The first listings read the records, and close the gaps between their requests.
+            assert queue.listed(node, reverse=reverse) == [0, DELETED + 1]
+        assert queue.scans() == 1
+    live = [0, DELETED + 1]
+    for number in (17, 18, 1, DELETED):
+        queue.put(2, name(number), b"again")
+        live = sorted([*live, number])
+        assert queue.listed(1) == queue.listed(2, reverse=True) == queue.listed(3, ALL_BUCKETS) == live
+
+
+def test_a_delete_that_only_one_replica_has_is_not_left_out() -> None:
+    queue = Queue()
+    first, second, third = queue.preference_list(name(0))[0]
+    queue.deaf = (third,)
+    queue.put(first, name(20), b"decided")
+    queue.deaf = (second, third)
+    queue.delete(first, name(20), None)
+    queue.deaf = ()
+    queue.kill(second)
+    queue.world.run(2 * SETTLED_MS)
+    is_listed = 20 in queue.listed(first)
+    queue.come_back(second)
+    queue.kill(first)
+    queue.world.run(3_000)
+    assert is_listed == bool(queue.values(second, name(20)))
+
+
+def test_tombstones_are_listed_on_request_and_beside_the_previous_release() -> None:
+    queue = Queue()
+    queue.listed()
+    assert queue.listed(deleted=True) == list(range(DELETED + 2))
+    queue = Queue(level=9)
+    assert queue.listed() == [0, DELETED + 1]
+    assert not any(message.horizon_ms for _, _, message in queue.sent if isinstance(message, Scan))
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_crossing_leaves_out_exactly_the_old_dead_records(seed: int) -> None:
+    rng, commits = random.Random(seed), SmallCluster(1).nodes[1].storage.commits
+    known = DeadRuns(commits)
+    records = {name(number): (rng.getrandbits(64), rng.randint(1, 5)) for number in range(100)}
+
+    def scan(begin: bytes, end: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+        return ((key, b"") for key in sorted(records, reverse=reverse) if begin <= key < end)
+
+    for _ in range(300):
+        key = name(rng.randrange(100))
+        records[key] = rng.getrandbits(64), rng.choices([1, 5, 6, 99], [20, 5, 1, 1])[0]
+        if rng.random() < 0.2:
+            del records[key]
+        if commits.on_writing is not None:
+            commits.on_writing([key])
+        begin, end = sorted([name(rng.randrange(101)), name(rng.randrange(101))])
+        reverse, horizon_ms = rng.random() < 0.5, rng.choice([4, 5, 5, 6])
+        crossing, listed = Crossing(known, begin, end, reverse, horizon_ms), []
+        for key, _ in crossing.records(scan):
+            crossing.leave_out(key, *records[key]) if records[key][1] <= horizon_ms else listed.append(key)
+        keys = [key for key, _ in scan(begin, end, reverse)]
+        assert listed == [key for key in keys if records[key][1] > horizon_ms]
+        assert crossing.digest == reduce(xor, [records[key][0] for key in keys if key not in listed], 0)
+    assert known.runs

@@ -1,0 +1,76 @@
+"""A listing of all buckets asks the replicas of each of them, however many they have."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.base.failure import Failure
+from quorate.base.keyspace import ALL_BUCKETS
+from quorate.interface.store import KeysPage, KeysRequest
+from tests.unit.small_cluster import SmallCluster
+
+BUCKETS = (b"a", b"default", b"single")
+
+
+def page_of(cluster: SmallCluster, node: int, limit: int = 1_000, cursor: str = "") -> KeysPage | Failure:
+    request = KeysRequest(ALL_BUCKETS, limit=limit, cursor=cursor)
+    found = cluster.call(lambda reply: cluster.nodes[node].keys(request, reply))
+    assert isinstance(found, KeysPage | Failure)
+    return found
+
+
+@pytest.fixture
+def cluster() -> SmallCluster:
+    """Five nodes; the keys of bucket `single` have one replica, all others three."""
+    cluster = SmallCluster(size=5)
+    cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"single", {"n": "1"}, reply))
+    cluster.world.run(50)
+    for bucket in BUCKETS:
+        for index in range(8):
+            cluster.put(1, b"k%d" % index, b"v", bucket=bucket)
+        cluster.put(1, b"deleted", bucket=bucket)
+        cluster.put(1, b"deleted", bucket=bucket, delete=True)
+    return cluster
+
+
+NAMES = sorted(
+    [b"k%d" % index for index in range(8)] + [b"%b:k%d" % (b, i) for b in (b"a", b"single") for i in range(8)]
+)
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("node", [1, 3, 5])
+@pytest.mark.parametrize("limit", [1, 5, 1_000])
+def test_every_node_lists_each_name_once(cluster: SmallCluster, node: int, limit: int) -> None:
+    found: list[bytes] = []
+    cursor, pages = "", 0
+    while cursor or not pages:
+        page = page_of(cluster, node, limit, cursor)
+        assert isinstance(page, KeysPage)
+        assert len(page.keys) <= limit
+        found += page.keys
+        cursor, pages = page.cursor, pages + 1
+        assert pages <= 2 * (len(NAMES) + cluster.ring.partitions)
+    assert sorted(found) == NAMES
+
+
+def test_a_listing_needs_no_replica_of_a_bucket_that_it_leaves_out(cluster: SmallCluster) -> None:
+    cluster.kill(next(one for one in (2, 3, 4, 5) if any(b"single" in key for _, key in cluster.engines[one].data)))
+    cluster.world.run(5_000)
+    request = KeysRequest(ALL_BUCKETS, limit=1_000, among=(b"a*", b"default"))
+    page = cluster.call(lambda reply: cluster.nodes[1].keys(request, reply))
+    assert isinstance(page, KeysPage) and not page.cursor
+    assert sorted(page.keys) == [name for name in NAMES if not name.startswith(b"single:")]
+
+
+def test_a_key_whose_only_replica_is_down_is_not_left_out_in_silence(cluster: SmallCluster) -> None:
+    home = next(number for number in (2, 3, 4, 5) if any(b"single" in key for _, key in cluster.engines[number].data))
+    cluster.kill(home)
+    results = []
+    cursor = ""
+    while cursor or not results:
+        page = page_of(cluster, 1, cursor=cursor)
+        results.append(page)
+        cursor = page.cursor if isinstance(page, KeysPage) else ""
+    assert isinstance(results[-1], Failure)
+    assert results[-1].kind == "unavailable"

@@ -1,0 +1,599 @@
+"""Changing `conflicts` of a bucket with data loses and revives nothing."""
+
+from __future__ import annotations
+
+import os
+import random
+from functools import reduce
+from itertools import permutations
+from typing import Any
+
+import pytest
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.dynamo.requests import PutResult
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
+from quorate.dynamo.ring.transition import Stage
+from quorate.dynamo.store.hint import unpack_hint
+from quorate.dynamo.versions.record import decode_record
+from quorate.interface.backups.merged_records import merged_records
+from quorate.interface.store import Admin, ExpiryRequest, MembershipChange, RestoredRecord
+from quorate.values.requests import PutRequest
+from quorate.values.versions.algebra import resolve_last_write_wins, sync
+from tests.unit.cluster_client import session_of
+from tests.unit.conversion_cluster import ConversionCluster, add, beside_a_plan, started
+from tests.unit.resp_session import command
+
+MODES = ("siblings", "lww", "none")
+DIRECTIONS = list(permutations(MODES, 2))
+SEEDS = int(os.environ.get("QUORATE_CONVERSION_SEEDS", "8"))
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("bucket", [b"b", DEFAULTS])
+@pytest.mark.parametrize("conflicts", ["lww", "none"])
+def test_a_key_keeps_its_latest_live_sibling_with_its_type_and_lifetime(conflicts: str, bucket: bytes) -> None:
+    cluster = ConversionCluster(3)
+    cluster.value_beside_tombstone(b"k", content_type="text/plain", ttl_ms=600_000)
+    before = cluster.get(1, b"k")
+    seen = cluster.put(1, b"two", b"0").context  # type: ignore[union-attr]
+    for value, ttl_ms in ((b"1", 0), (b"2", 0), (b"expired", 1)):
+        cluster.put(1, b"two", value, seen, ttl_ms=ttl_ms)
+    cluster.world.run(50)
+    for mode in (conflicts, "siblings"):
+        cluster.convert(mode, bucket)
+        assert cluster.get(2, b"k").siblings == before.siblings  # type: ignore[union-attr]
+        assert cluster.values(2, b"two") == [b"2"]
+
+
+@pytest.mark.parametrize("conflicts", ["lww", "none"])
+def test_a_record_of_an_older_backup_keeps_its_live_sibling(conflicts: str) -> None:
+    source, cluster = ConversionCluster(3), started(3, conflicts)
+    source.value_beside_tombstone(b"k")
+    record: RestoredRecord = (b"b", b"k", source.bodies(b"k")[0] or b"")
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].restore([record], reply)), Admin)
+    assert cluster.values(2, b"k") == [b"new"]
+
+
+@pytest.mark.extended
+def test_a_backup_keeps_a_hinted_write_beside_a_record_that_still_has_its_ballot() -> None:
+    cluster = started(5, "none")
+    replicas, fallbacks = cluster.preference_list(b"k")
+    cluster.put(replicas[0], b"k", changes=add(1))
+    cluster.convert("siblings")
+    cluster.isolate(*fallbacks)
+    cluster.world.run(10)
+    assert isinstance(cluster.put(fallbacks[0], b"k", changes=add(100)), PutResult)
+    hints = cluster.nodes[fallbacks[0]].storage.hints
+    bodies = [body for body in cluster.bodies(b"k") if body]
+    bodies += [unpack_hint(*pair).body for member in hints.by_replica for pair in hints.page(member, b"", 9)]
+    [(_, body)] = merged_records([[(b"k", body)] for body in bodies], is_register=lambda key: False)
+    target = started()
+    assert isinstance(target.call(lambda reply: target.nodes[1].restore([(b"b", b"k", body)], reply)), Admin)
+    assert target.shown(2, b"k") == b"101"
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("conflicts", ["lww", "siblings"])
+@pytest.mark.parametrize("during", [False, True])
+def test_a_lost_proposal_stays_lost(conflicts: str, during: bool) -> None:
+    cluster = started(3, "none")
+    first, second, third = cluster.preference_list(b"k")[0]
+    cluster.put(first, b"k", changes=add(1000))
+    cluster.put(first, b"other", b"v")
+    if during:
+        cluster.stalled = True
+        cluster.begin_change(second, conflicts)
+        cluster.world.run(100)
+        cluster.put(first, b"k", changes=add(1000))
+    cluster.muted = {second, third}
+    cluster.nodes[first].put(PutRequest(b"b", b"k", changes=add(1)), lambda result: None)
+    cluster.world.run(5)
+    cluster.kill(first)
+    cluster.muted = set()
+    cluster.world.run(2_000)
+    assert isinstance(cluster.delete(second, b"k", None), Failure if during else PutResult)
+    if during:
+        cluster.until_steady()
+        assert isinstance(cluster.delete(second, b"k", None), PutResult), "the change was taken back"
+    assert cluster.change(second, conflicts).missing == [f"n{first}"]
+    cluster.stalled = False
+    cluster.come_back(first)
+    cluster.world.run(100)
+    cluster.convert(conflicts)
+    assert [cluster.get(node, b"k", r=3).found for node in cluster.nodes] == [False] * 3  # type: ignore[union-attr]
+
+
+def test_writes_that_only_hints_hold_are_converted() -> None:
+    cluster = started(5)
+    replicas, fallbacks = cluster.preference_list(b"k")
+    cluster.isolate(*fallbacks)
+    cluster.world.run(10)
+    assert isinstance(cluster.put(fallbacks[0], b"k", changes=add(100)), PutResult)
+    assert cluster.change(replicas[0], "none").kind == "unavailable"
+    for node in cluster.nodes.values():
+        node.handoff.wake = lambda home: None  # type: ignore[method-assign]
+    cluster.heal(introduced=True)
+    cluster.convert("none")
+    assert cluster.put(replicas[0], b"k", changes=add(1)).outcomes == (101,)  # type: ignore[union-attr]
+    assert not cluster.hints()
+
+
+def test_a_write_that_lost_by_its_time_does_not_return_as_a_sibling() -> None:
+    cluster = started(3, "lww")
+    cluster.isolate(1)
+    cluster.put(1, b"k", b"lost", w=1)
+    cluster.world.run(10)
+    cluster.delete(2, b"k", None)
+    cluster.heal(introduced=True)
+    cluster.convert("siblings")
+    cluster.world.run(1_000)
+    assert cluster.values(1, b"k", r=3) == []
+
+
+def test_a_delete_during_the_change_removes_only_what_it_has_seen() -> None:
+    cluster = started()
+    cluster.put(1, b"other", b"v")
+    cluster.stalled = True
+    cluster.begin_change(1, "lww")
+    cluster.world.run(100)
+    cluster.value_beside_tombstone(b"k")
+    cluster.stalled = False
+    cluster.until_steady()
+    assert (cluster.mode(2), cluster.values(2, b"k")) == ("lww", [b"new"])
+
+
+def test_an_aborted_change_keeps_the_mode_and_all_siblings() -> None:
+    cluster = started()
+    seen = cluster.put(1, b"k", b"0").context  # type: ignore[union-attr]
+    for value in (b"1", b"2"):
+        cluster.put(1, b"k", value, seen)
+    cluster.delete(1, b"k", seen)
+    cluster.stalled = True
+    replies = cluster.begin_change(1, "none")
+    cluster.until_stage(Stage.READ_OLD)
+    assert isinstance(cluster.change(2, "none", b"empty"), Admin), "other buckets do not wait"
+    assert isinstance(cluster.abort(2), Admin)
+    cluster.world.run(1_000)
+    assert [reply.kind for reply in replies] == ["unknown"]
+    assert (cluster.mode(3), cluster.values(3, b"k")) == ("siblings", [b"1", b"2"])
+    assert cluster.nodes[3].view.bucket(b"empty").serialised
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize(("before", "after"), DIRECTIONS)
+def test_a_change_includes_what_another_region_has_not_received_yet(before: str, after: str) -> None:
+    cluster = started(6, before, regions=("eu", "us"))
+    cluster.put(1, b"k", changes=add(1))
+    cluster.isolate(2, 4, 6)
+    cluster.world.run(10)
+    done = [isinstance(cluster.put(node, b"k", changes=add(1)), PutResult) for node in (1, 2)]
+    cluster.heal(introduced=True)
+    cluster.convert(after)
+    assert {cluster.shown(node, b"k") for node in cluster.nodes} == {b"%d" % (1 + sum(done))}
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("conflicts", ["lww", "siblings"])
+@pytest.mark.parametrize("rewritten", [False, True])
+def test_a_member_that_was_forced_out_does_not_bring_back_a_lost_proposal(conflicts: str, rewritten: bool) -> None:
+    cluster = started(5, "none")
+    first, second, third = cluster.preference_list(b"k")[0]
+    cluster.put(first, b"k", changes=add(1000))
+    cluster.put(first, b"other", b"v")
+    cluster.muted = {second, third}
+    cluster.nodes[first].put(PutRequest(b"b", b"k", changes=add(1)), lambda result: None)
+    cluster.world.run(5)
+    cluster.kill(first)
+    cluster.muted = set()
+    cluster.world.run(2_000)
+    assert isinstance(cluster.delete(second, b"k", None), PutResult)
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[second].force([f"n{first}"], reply)), Admin)
+    cluster.until_steady()
+    cluster.convert(conflicts)
+    if rewritten:
+        cluster.put(second, b"k", changes=add(5))
+    cluster.come_back(first)
+    cluster.run_until(lambda: first in cluster.ended, "it hands over what it holds")
+    assert cluster.shown(second, b"k") == (b"5" if rewritten else None)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("conflicts", ["lww", "siblings"])
+def test_another_region_has_the_writes_that_were_decided_during_the_change(conflicts: str) -> None:
+    cluster = started(6, "none", regions=("eu", "us"))
+    cluster.put(1, b"other", b"v")
+    cluster.put(1, b"k", b"v")
+    cluster.stalled = True
+    cluster.begin_change(1, conflicts)
+    cluster.world.run(100)
+    cluster.stalled = False
+    while cluster.mode(1) == "none":
+        written = b"%d" % cluster.world.now_ms
+        done = isinstance(cluster.put(1, b"k", written), PutResult)
+    cluster.world.run(100)
+    assert not done or {cluster.shown(node, b"k") for node in cluster.nodes} == {written}
+    assert len({cluster.shown(node, b"k") for node in cluster.nodes}) == 1
+
+
+class Writer:
+    """A client that writes one key again and again, and knows what the key may hold."""
+
+    def __init__(self, cluster: ConversionCluster, rng: random.Random, key: bytes, counts: bool) -> None:
+        self.cluster, self.rng, self.key, self.counts = cluster, rng, key, counts
+        self.writes = self.acknowledged = self.unknown = 0
+        self.possible: set[bytes | None] = {None}
+        self.siblings: set[bytes | None] = set()
+        """Values that may stand behind the latest one, and show when that is deleted."""
+        self.stopped = False
+
+    def write(self) -> None:
+        if self.stopped:
+            return
+        self.writes += 1
+        node = self.rng.choice(self.cluster.running())
+        value = None if self.rng.random() < 0.3 else b"%d" % self.writes
+        changes = add(1) if self.counts else ()
+        request = PutRequest(b"b", self.key, value or b"", delete=value is None and not changes, changes=changes)
+        mode, replies = self.cluster.mode(node), []
+
+        def done(result: PutResult | Failure) -> None:
+            replies.append(result)
+            if len(replies) == 1:
+                self._note(result, value, "siblings" in (mode, self.cluster.mode(node)))
+                self.cluster.world.at(self.rng.choice([1, 3, 10, 40, 400]), self.write)
+
+        self.cluster.nodes[node].put(request, done)
+        self.cluster.world.at(3_000, lambda: done(Failure("unknown", "its node was killed")))
+
+    def _note(self, result: PutResult | Failure, value: bytes | None, keeps_siblings: bool) -> None:
+        if isinstance(result, Failure):
+            if result.kind == "unknown":
+                self.unknown += 1
+                self.possible.add(value)
+            return
+        self.acknowledged += 1
+        self.siblings = self.siblings | self.possible if keeps_siblings else set()
+        self.possible = {value} if value is not None else {None, *self.siblings}
+
+    def check(self, shown: bytes | None) -> None:
+        if self.counts:
+            assert self.acknowledged <= int(shown or 0) <= self.acknowledged + self.unknown, self.key
+        else:
+            assert shown in self.possible, self.key
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_repeated_changes_under_writes_and_faults(seed: int) -> None:
+    rng = random.Random(seed)
+    size, regions = rng.choice([(3, ("",)), (5, ("",)), (6, ("eu", "us"))])
+    cluster = ConversionCluster(size, partitions=8, anti_entropy=rng.random() < 0.5, regions=regions)
+    cluster.world.run(3_000)
+    bucket = rng.choice([b"b", DEFAULTS])
+    cluster.value_beside_tombstone(b"quiet")
+    writers: list[Writer] = []
+    for turn in range(10):
+        # Keys that are left alone after a fault keep its traces.
+        for writer in writers:
+            writer.stopped |= rng.random() < 0.5
+        for counts in (False, False, True):
+            writers.append(Writer(cluster, rng, b"k%d" % len(writers), counts))
+            writers[-1].write()
+        cluster.world.run(rng.randrange(200))
+        fault, victims = rng.choice(["none", "cut", "kill", "mute"]), rng.sample(list(cluster.nodes), 2)
+        victims = victims[: len(cluster.nodes) // 2]
+        early = rng.random() < 0.4
+        if early:
+            cluster.begin_change(rng.choice(cluster.running()), rng.choice(MODES), bucket)
+            cluster.world.run(rng.randrange(40))
+        if fault == "cut":
+            cluster.isolate(*victims)
+        elif fault == "mute":
+            cluster.muted = set(victims)
+        elif fault == "kill":
+            cluster.kill(victims[0])
+        cluster.world.run(rng.choice([20, 300, 1_500]))
+        for writer in writers:
+            writer.stopped |= rng.random() < 0.3
+        if turn % 4 == 3:
+            cluster.nodes[rng.choice(cluster.running())].abort(lambda result: None)
+        cluster.muted = set()
+        cluster.heal()
+        if fault == "kill":
+            cluster.come_back(victims[0])
+        cluster.world.run(rng.choice([5, 50]))
+        if not early:
+            cluster.change(rng.choice(cluster.running()), rng.choice(MODES), bucket)
+    check_in_every_mode(cluster, rng, bucket, writers)
+
+
+def check_in_every_mode(cluster: ConversionCluster, rng: random.Random, bucket: bytes, writers: list[Writer]) -> None:
+    for writer in writers:
+        writer.stopped = True
+    cluster.world.run(4_000)
+    cluster.until_steady()
+    for mode in rng.sample(MODES, 3) * 2:
+        changes = mode != cluster.mode(1)
+        assert isinstance(cluster.change(1, mode, bucket), Admin)
+        cluster.until_steady()
+        assert cluster.mode(1) == mode
+        for writer in writers if changes else ():
+            shown = cluster.shown(rng.choice(cluster.running()), writer.key)
+            writer.check(shown)
+            writer.possible = {shown}
+        assert cluster.shown(1, b"quiet") == b"new"
+
+
+def test_a_bucket_is_not_taken_for_empty_while_a_member_is_away() -> None:
+    cluster = started()
+    alone = cluster.preference_list(b"k")[0][2]
+    other = alone % 3 + 1
+    cluster.isolate(alone)
+    cluster.world.run(10)
+    assert isinstance(cluster.put(alone, b"k", changes=add(100), w=1), PutResult)
+    assert isinstance(cluster.change(other, "none"), Failure)
+    cluster.heal(introduced=True)
+    cluster.world.run(2_000)
+    assert cluster.put(other, b"k", changes=add(1)).outcomes == (101,)  # type: ignore[union-attr]
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("after_ms", range(0, 16, 2))
+def test_a_first_write_that_races_with_the_change_is_kept(after_ms: int) -> None:
+    cluster = started(5)
+    replicas, fallbacks = cluster.preference_list(b"k")
+    replies = cluster.begin_change(replicas[0], "none")
+    cluster.world.run(after_ms)
+    cluster.isolate(*fallbacks)
+    written = cluster.put(fallbacks[0], b"k", changes=add(100))
+    cluster.run_until(lambda: bool(replies), "the change is answered")
+    assert isinstance(cluster.put(replicas[0], b"k", changes=add(1)), PutResult)
+    cluster.heal(introduced=True)
+    cluster.until_steady()
+    cluster.world.run(3_000)
+    assert cluster.shown(replicas[0], b"k") == b"101" or isinstance(written, Failure)
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("by_fallbacks", [False, True])
+@pytest.mark.parametrize("after_ms", [3, 5, 7, 9, 12, 15])
+def test_a_first_write_is_kept_where_no_plan_can_begin(after_ms: int, by_fallbacks: bool) -> None:
+    cluster = beside_a_plan()
+    replicas, fallbacks = cluster.preference_list(b"k")
+    side = fallbacks if by_fallbacks else replicas[2:]
+    replies = cluster.begin_change(replicas[0], "none")
+    cluster.world.run(after_ms)
+    cluster.isolate(*side)
+    written = cluster.put(side[0], b"k", changes=add(100), w=len(side))
+    cluster.world.run(300)
+    assert isinstance(cluster.put(replicas[0], b"k", changes=add(1)), PutResult)
+    cluster.heal(introduced=True)
+    cluster.run_until(lambda: bool(replies), "the change is answered")
+    cluster.world.run(1_000)
+    assert cluster.shown(replicas[0], b"k") == b"101" or isinstance(written, Failure)
+    assert not cluster.nodes[replicas[0]].view.metadata.switching
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize(("before", "after"), DIRECTIONS)
+def test_an_empty_bucket_changes_during_a_join(before: str, after: str) -> None:
+    cluster = started(3, before)
+    cluster.in_haste = False
+    cluster.wait_to_join(4)
+    cluster.begin(1, MembershipChange("join", "n4"))
+    cluster.until_stage(Stage.READ_OLD)
+    cluster.world.run(20)
+    replies = cluster.begin_change(2, after)
+    cluster.run_until(lambda: {cluster.mode(node) for node in cluster.nodes} == {after}, "it changes", step_ms=1)
+    assert cluster.stage(1) is not None
+    cluster.run_until(lambda: bool(replies), "the change is answered")
+    assert isinstance(replies[0], Admin) and isinstance(cluster.put(3, b"k", b"v"), PutResult)
+    cluster.until_steady()
+    assert cluster.values(4, b"k") == [b"v"]
+
+
+@pytest.mark.extended
+def test_many_empty_buckets_change_at_once() -> None:
+    cluster = beside_a_plan(3)
+    replies = [cluster.begin_change(1 + index % 3, "none", b"new%d" % index) for index in range(12)]
+    cluster.run_until(lambda: all(replies), "all are answered")
+    assert [reply for [reply] in replies if not isinstance(reply, Admin)] == []
+
+
+def test_a_switch_whose_node_dies_is_ended_by_the_others() -> None:
+    cluster = beside_a_plan(3)
+    cluster.begin_change(3, "none")
+    cluster.run_until(lambda: bool(cluster.nodes[1].view.metadata.switching), "the switch begins", step_ms=0.5)
+    cluster.kill(3)
+    cluster.run_until(lambda: not cluster.nodes[1].view.metadata.switching, "it ends", step_ms=500)
+    cluster.isolate(1)
+    assert cluster.mode(1) == "siblings" and isinstance(cluster.put(1, b"k", b"v", w=1), PutResult)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("regions", [{}, {"regions": "eu,us"}, {"regions": "us"}])
+@pytest.mark.parametrize("before", ["siblings", "lww"])
+def test_deciding_regions_get_the_writes_of_every_other_region(before: str, regions: dict[str, str]) -> None:
+    cluster = started(9, before, regions=("eu", "us", "ap"), partitions=4)
+    cluster.isolate(3, 6, 9)
+    cluster.world.run(10)
+    assert isinstance(cluster.put(3, b"early", b"v"), PutResult)
+    cluster.heal(introduced=True)
+    cluster.begin_change(1, "none", **regions)
+    written = [b"early"]
+    while cluster.mode(3) != "none":
+        key = b"k%d" % cluster.world.now_ms
+        if isinstance(cluster.put(3, key, b"v"), PutResult):
+            written.append(key)
+    for number in (3, 6, 9):
+        cluster.kill(number)
+    cluster.world.run(1_000)
+    assert {cluster.shown(1, key) for key in written} == {b"v"}
+
+
+@pytest.mark.parametrize("conflicts", ["lww", "none"])
+def test_the_first_attempt_of_a_deleted_write_does_not_return(conflicts: str) -> None:
+    cluster = started()
+    cluster.put(1, b"other", b"v")
+    cluster.isolate(3)
+    cluster.world.run(10)
+    empty = cluster.get(1, b"k").context  # type: ignore[union-attr]
+    cluster.put(1, b"k", b"kept", empty)
+    cluster.world.run(10)
+    cluster.put(3, b"k", b"deleted", empty, w=1, operation=7)
+    cluster.world.run(10)
+    repeat = cluster.put(2, b"k", b"deleted", empty, operation=7, repeated=True)
+    cluster.delete(2, b"k", repeat.context)  # type: ignore[union-attr]
+    for node in cluster.nodes.values():
+        node.handoff.wake = lambda home: None  # type: ignore[method-assign]
+    cluster.heal(introduced=True)
+    cluster.nodes[3].coordinator.bootstrap.held_back[-1] = True  # Its walk comes last.
+    cluster.begin_change(1, conflicts)
+    cluster.world.run(300)
+    cluster.nodes[3].coordinator.bootstrap.held_back.clear()
+    cluster.until_steady()
+    assert (cluster.mode(1), cluster.values(1, b"k")) == (conflicts, [b"kept"])
+
+
+def test_a_sibling_whose_lifetime_was_removed_elsewhere_is_not_dropped_as_expired() -> None:
+    cluster = started()
+    empty = cluster.get(1, b"k").context  # type: ignore[union-attr]
+    cluster.put(1, b"k", b"earlier", empty)
+    cluster.world.run(10)
+    cluster.put(1, b"k", b"later", empty, ttl_ms=500)
+    cluster.world.run(10)
+    cluster.isolate(1)
+    cluster.world.run(10)
+    cluster.call(lambda reply: cluster.nodes[2].change_expiry(ExpiryRequest(b"b", b"k"), reply))
+    cluster.world.run(1_000)
+    assert cluster.shown(2, b"k") == b"later"
+    for node in cluster.nodes.values():
+        node.handoff.wake = lambda home: None  # type: ignore[method-assign]
+    cluster.heal(introduced=True)
+    for number in (2, 3):
+        cluster.nodes[number].coordinator.bootstrap.held_back[-1] = True  # Their walks come last.
+    cluster.begin_change(1, "lww")
+    cluster.world.run(300)
+    for number in (2, 3):
+        cluster.nodes[number].coordinator.bootstrap.held_back.clear()
+    cluster.until_steady()
+    assert (cluster.mode(1), cluster.values(1, b"k")) == ("lww", [b"later"])
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("away_ms", [1_000, 10_000])
+def test_conflicts_none_is_reported_only_when_every_member_uses_it(away_ms: int) -> None:
+    cluster = started(5)
+    cluster.put(1, b"k", b"v")
+    replies = cluster.begin_change(1, "none")
+    cluster.run_until(lambda: cluster.mode(1) == "none", "the mode switches", step_ms=0.05)
+    cluster.isolate(5)
+    cluster.world.run(away_ms)
+    assert cluster.mode(5) == "siblings"
+    if away_ms > 5_000:
+        assert (replies[0].kind, replies[0].missing) == ("unknown", ["n5"])
+        return
+    assert not replies
+    cluster.heal()
+    cluster.run_until(lambda: bool(replies), "the change is answered", step_ms=1)
+    assert isinstance(replies[0], Admin) and cluster.mode(5) == "none"
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("lines", [["MULTI", "INCR b:x", "INCR b:y", "EXEC"], ["MSET b:x 2 b:y 2"], ["RENAME b:x b:y"]])
+def test_a_node_that_may_lag_behind_the_switch_writes_no_keys_one_by_one(lines: list[str]) -> None:
+    cluster = started()
+    cluster.put(1, b"x", b"1")
+    cluster.stalled = True
+    cluster.change(1, "none")
+
+    def last_reply() -> Any:
+        session = session_of(cluster, 2)
+        session.connection.data_received(b"".join(command(*line.split()) for line in lines))
+        cluster.world.run(200)
+        return session.replies()[-1]
+
+    assert str(last_reply()).startswith("UNAVAILABLE")
+    assert (cluster.shown(3, b"x"), cluster.shown(3, b"y")) == (b"1", None)
+    cluster.stalled = False
+    cluster.run_until(lambda: cluster.nodes[2].view.ring.transition is None, "the plan ends")
+    assert not isinstance(last_reply(), Exception)
+
+
+@pytest.mark.parametrize("conflicts", ["lww", "none"])
+def test_a_delete_that_misses_a_value_after_the_walk_does_not_remove_it(conflicts: str) -> None:
+    cluster = started()
+    seen = cluster.put(1, b"k", b"old", w=3).context  # type: ignore[union-attr]
+    cluster.stalled = True
+    cluster.begin_change(1, conflicts)
+    cluster.world.run(100)
+    cluster.cut(1, 2)
+    assert isinstance(cluster.put(2, b"k", b"new", seen), PutResult)
+    assert isinstance(cluster.delete(1, b"k", seen), PutResult)
+    # However the walks interleave with these writes, the copies must show the value in the new mode.
+    copies = [decode_record(body) for body in cluster.bodies(b"k") if body]
+    assert [one.value for one in resolve_last_write_wins(reduce(sync, copies)).siblings] == [b"new"]
+    cluster.heal()
+    cluster.stalled = False
+    cluster.run_until(lambda: {cluster.mode(node) for node in cluster.nodes} == {conflicts}, "the change ends")
+    assert cluster.shown(3, b"k") == b"new"
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("rewritten", [False, True])
+@pytest.mark.parametrize(
+    ("kinds", "durability"),
+    [(["lww"], "os"), (["siblings"], "fsync"), (["lww", "none"], "os"), (["siblings", "none"], "fsync")],
+)
+def test_a_disk_from_before_the_change_does_not_bring_back_a_lost_proposal(
+    kinds: list[str], durability: Any, rewritten: bool
+) -> None:
+    """The snapshot is of a running node that never restarts, so its peers cannot tell it from a power failure."""
+    cluster = started(3, "none", anti_entropy=True, defaults=BucketProperties(durability=durability))
+    first, second, _ = cluster.preference_list(b"k")[0]
+    cluster.put(first, b"k", changes=add(1000))
+    cluster.put(first, b"other", b"v")
+    cluster.muted = cluster.nodes.keys() - {first}
+    cluster.nodes[first].put(PutRequest(b"b", b"k", changes=add(1), timeout_ms=20), lambda result: None)
+    cluster.world.run(50)
+    disk = dict(cluster.engines[first].data)
+    cluster.isolate(first)
+    cluster.muted = set()
+    assert isinstance(cluster.delete(second, b"k", None), PutResult)
+    cluster.heal(introduced=True)
+    for conflicts in kinds:
+        cluster.convert(conflicts)
+        if rewritten and conflicts != "none":
+            cluster.put(second, b"k", changes=add(5), w=3)
+    cluster.world.run(100)
+    cluster.kill(first)
+    cluster.set_back(first, disk, machine_restarts=True)
+    cluster.come_back(first)
+    cluster.run_until(lambda: cluster.nodes[first].view.version >= cluster.nodes[second].view.version, "it catches up")
+    cluster.run_until(lambda: not cluster.nodes[first].bootstrap.partitions, "it is filled")
+    cluster.world.run(500)
+    assert cluster.values(first, b"k", r=3) == ([b"5"] if rewritten else [])
+    assert cluster.values(first, b"other", r=3) == [b"v"]
+
+
+def test_a_change_goes_on_when_a_disk_can_be_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = started()
+    cluster.put(1, b"k", b"v", w=3)
+    scans = []
+
+    def failing_scan(*arguments: Any) -> None:
+        scans.append(arguments)
+        raise StorageError("EIO: input/output error")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster.engines[2], "scan", failing_scan)
+        cluster.begin_change(1, "lww")
+        cluster.run_until(lambda: bool(scans) and cluster.nodes[2].view.converting is not None, "the disk fails")
+        cluster.world.run(100)
+    cluster.run_until(lambda: {cluster.mode(number) for number in cluster.running()} == {"lww"}, "the change ends")
+    assert cluster.shown(2, b"k") == b"v"

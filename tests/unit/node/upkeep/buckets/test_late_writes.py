@@ -1,0 +1,233 @@
+"""A bucket is deleted or replaced while members are cut off: no later write is lost, and no earlier one returns."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import product
+from typing import Any
+
+import pytest
+
+from quorate.base.failure import Failure
+from quorate.base.keyspace import ALL_BUCKETS, stored_bucket
+from quorate.base.ports import Space
+from quorate.dynamo.requests import PutResult
+from quorate.interface.store import Admin, MembershipChange
+from quorate.replica.late_write_rules import SPAN_MS, SPANS_MAX
+from quorate.replica.lone_spans import SPANS_KEY
+from quorate.values.elements.changes import ADD, ASSIGN, Change
+from quorate.values.elements.elements import COUNTER, SET
+from tests.unit.bucket_commands import delete, done, records_of, restore, step, write
+from tests.unit.cluster_client import call, session_of
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.resp_session import command
+
+
+def separate(cluster: MembershipCluster, *side: int) -> None:
+    for one, other in product(side, set(cluster.nodes) - set(side)):
+        cluster.cut(one, other)
+    cluster.world.run(10)
+
+
+def reunite(cluster: MembershipCluster) -> None:
+    cluster.heal()
+    stores = [node.storage for node in cluster.nodes.values()]
+    cluster.run_until(lambda: not any(store.lone_spans.exist for store in stores), "the late writes are copied")
+    cluster.run_until(lambda: cluster.steady() and not cluster.hints(), "the hints are delivered", step_ms=100)
+    cluster.run_until(lambda: not any(node.bootstrap.owing for node in cluster.nodes.values()), "all replicas count")
+
+
+def add(cluster: MembershipCluster, members: list[str], **more: Any) -> None:
+    changes = tuple(Change(ASSIGN, SET + member.encode(), None) for member in members)
+    assert isinstance(write(cluster, b"b", b"set", b"", 3, changes=changes, **more), PutResult)
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(
+    ("size", "regions", "settings", "away", "is_refused"),
+    [
+        (3, (), {}, (3,), False),
+        (3, (), {"w": "1"}, (3,), False),
+        (5, (), {}, (4, 5), True),
+        (5, (), {"w": "3"}, (4, 5), True),
+        (5, (), {"conflicts": "none"}, (4, 5), True),
+        (7, ("eu", "us"), {}, (2, 4, 6), True),
+        (7, ("eu", "us"), {}, (2, 3), False),
+        (7, ("eu", "us"), {"regions": "eu"}, (2, 4, 6), False),
+        (7, ("eu", "us"), {"conflicts": "none"}, (2, 4, 6), False),
+    ],
+)
+def test_a_change_is_refused_while_the_members_that_are_away_could_acknowledge_a_write(
+    size: int, regions: tuple[str, ...], settings: dict[str, str], away: tuple[int, ...], is_refused: bool
+) -> None:
+    cluster = MembershipCluster(size, regions=regions or ("",))
+    node = cluster.nodes[1]
+    done(cluster.call(partial(node.set_bucket, b"b", settings)))
+    cluster.until_steady()
+    done(step(cluster, "swap", done(step(cluster, "stage"))["staged"]))
+    separate(cluster, *away)
+    for words in (("KV.SWAP", "ROLLBACK", "b"), ("KV.DROP", "b")):
+        before = node.bucket_epoch(b"b")
+        call(cluster, *words)
+        assert (node.bucket_epoch(b"b") == before) == is_refused
+        if is_refused:
+            assert isinstance(cluster.call(partial(node.delete_buckets, [ALL_BUCKETS])), Failure)
+            call(cluster, *words, "FORCE")
+            assert node.bucket_epoch(b"b") != before
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("change", ["delete", "delete all", "delete twice", "swap", "rollback"])
+@pytest.mark.parametrize(("conflicts", "skew_ms"), [("siblings", -30_000), ("lww", 0)])
+def test_a_write_with_w_1_stays_only_if_it_came_after_the_change(change: str, conflicts: str, skew_ms: int) -> None:
+    cluster = MembershipCluster()
+    done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts})))
+    done(step(cluster, "swap", done(step(cluster, "stage"))["staged"]))
+    staged = done(step(cluster, "stage"))["staged"]
+    write(cluster, b"b", b"both", b"old", 3)
+    separate(cluster, 3)
+    cluster.ports[3].skew_ms = skew_ms
+    if change == "delete twice":
+        delete(cluster, b"b")
+    assert isinstance(write(cluster, b"b", b"before", b"v", 3, w=1), PutResult)
+    if change.startswith("delete"):
+        delete(cluster, ALL_BUCKETS if change == "delete all" else b"b")
+    else:
+        done(step(cluster, change, staged if change == "swap" else 0))
+    for key in (b"after", b"both", b"replaced"):
+        assert isinstance(write(cluster, b"b", key, b"late", 3, w=1), PutResult)
+    write(cluster, b"b", b"replaced", b"later")
+    cluster.kill(3)
+    cluster.come_back(3)
+    reunite(cluster)
+    assert [cluster.values(2, key) for key in (b"before", b"after", b"both")] == [[], [b"late"], [b"late"]]
+    assert call(cluster, "GET", "b:replaced") == b"later"
+
+
+@pytest.mark.parametrize(("count", "restores"), [(1, False), (1, True), (200, False)])
+def test_of_a_collection_only_the_later_members_stay(count: int, restores: bool) -> None:
+    cluster = MembershipCluster()
+    backed_up, old, late = ([f"{kind}{index}" for index in range(count)] for kind in ("backed up", "old", "late"))
+    add(cluster, backed_up)
+    staged = done(step(cluster, "stage"))["staged"]
+    if restores:
+        records = [(stored_bucket(b"b", staged), key, body) for _, key, body in records_of(cluster)]
+        assert isinstance(restore(cluster, records), Admin)
+    add(cluster, old)
+    separate(cluster, 3)
+    done(step(cluster, "swap", staged))
+    add(cluster, late, w=1)
+    reunite(cluster)
+    expected = late + backed_up * restores
+    assert sorted(call(cluster, "SMEMBERS", "b:set")) == sorted(map(str.encode, expected))
+
+
+def increment(cluster: MembershipCluster, key: bytes, amount: int, node: int = 3, w: int = 1) -> None:
+    assert isinstance(write(cluster, b"b", key, b"", node, changes=(Change(ADD, COUNTER, amount),), w=w), PutResult)
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("away", ["cut off", "paused", "restarted"])
+def test_later_additions_stay_and_deleted_ones_do_not_return(away: str) -> None:
+    cluster = MembershipCluster()
+    done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"w": "1"})))
+    cluster.until_steady()
+    separate(cluster, 3)
+    increment(cluster, b"count", 100)
+    call(cluster, "PFADD", "b:visitors", "a", "b", "c", node=3)
+    if away != "cut off":
+        reunite(cluster)
+        increment(cluster, b"count", 100)
+    if away == "paused":
+        cluster.muted.add(3)
+    elif away == "restarted":
+        cluster.kill(3)
+    call(cluster, "KV.DROP", "b")
+    if away == "restarted":
+        cluster.boot(3)
+    separate(cluster, 3)
+    cluster.muted.clear()
+    for amount in (1, 2):
+        increment(cluster, b"count", amount)
+    assert call(cluster, "PFADD", "b:visitors", "d", node=3) == 1
+    increment(cluster, b"count", 10, node=1)
+    reunite(cluster)
+    assert (call(cluster, "GET", "b:count"), call(cluster, "PFCOUNT", "b:visitors")) == (b"13", 1)
+
+
+def test_a_write_stays_if_its_node_is_killed_before_it_notices_the_cut() -> None:
+    cluster = MembershipCluster()
+    write(cluster, b"b", b"earlier", b"v", 3, w=1)
+    cluster.muted.add(3)
+    call(cluster, "KV.DROP", "b")
+    cluster.muted = {1, 2}
+    assert isinstance(write(cluster, b"b", b"k", b"v", 3, w=1), PutResult)
+    cluster.kill(3)
+    data = cluster.engines[3].data
+    for hint in [key for key in data if key[0] == Space.HINTS]:
+        del data[hint]
+    cluster.muted.clear()
+    cluster.come_back(3)
+    reunite(cluster)
+    assert [cluster.values(1, key) for key in (b"earlier", b"k")] == [[], [b"v"]]
+
+
+@pytest.mark.parametrize("doubt", ["clock jumps ahead", "others restart", "long separation"])
+def test_a_later_write_stays_whatever_is_known_about_its_time(doubt: str) -> None:
+    cluster = MembershipCluster()
+    separate(cluster, 3)
+    delete(cluster, b"b")
+    count = 2 * SPANS_MAX if doubt == "long separation" else 1
+    for _ in range(count):
+        increment(cluster, b"count", 1)
+        cluster.world.run(SPAN_MS)
+    assert len(cluster.engines[3].data[Space.META, SPANS_KEY]) < 50 * SPANS_MAX
+    if doubt == "clock jumps ahead":
+        cluster.ports[3].skew_ms = 30_000
+    elif doubt == "others restart":
+        cluster.kill(1)
+        cluster.kill(2)
+        cluster.come_back(1, 2)
+    reunite(cluster)
+    assert call(cluster, "GET", "b:count") == b"%d" % count
+
+
+@pytest.mark.extended
+def test_the_writes_of_a_fallback_and_of_a_removed_member_stay() -> None:
+    cluster = MembershipCluster(5)
+    separate(cluster, 5)
+    delete(cluster, b"b")
+    keys = [b"k%d" % index for index in range(12)]
+    assert {5 in cluster.preference_list(key)[0] for key in keys} == {True, False}
+    for key in keys:
+        assert isinstance(write(cluster, b"b", key, b"v", 5, w=1), PutResult)
+    cluster.begin(1, MembershipChange("leave", cluster.own[5].name))
+    cluster.run_until(lambda: cluster.stage(1) is None, "the member is removed", 200_000, 500)
+    reunite(cluster)
+    assert [cluster.values(1, key, r=3) for key in keys] == [[b"v"]] * len(keys)
+
+
+def test_writes_with_w_1_in_a_healthy_cluster_keep_their_actor() -> None:
+    cluster = MembershipCluster()
+    for _ in range(3):
+        result = write(cluster, b"b", b"k", b"v", w=1)
+        cluster.world.run(2_000)
+    assert len(result.context.clock) == 1 and (Space.META, SPANS_KEY) not in cluster.engines[1].data
+
+
+def test_a_pipelined_get_sees_a_put_that_waits_for_contact() -> None:
+    cluster = MembershipCluster()
+    session = session_of(cluster, 1)
+    session.connection.data_received(command("KV.PUT", "b:k", "v", "W", 1) + command("GET", "b:k"))
+    cluster.world.run(100)
+    assert session.replies()[1] == b"v"
+
+
+def test_a_row_of_a_cancelled_load_does_not_become_live() -> None:
+    cluster = MembershipCluster()
+    staged = done(step(cluster, "stage"))["staged"]
+    separate(cluster, 3)
+    delete(cluster, b"b")
+    assert isinstance(write(cluster, stored_bucket(b"b", staged), b"k", b"row", 3, w=1), PutResult)
+    reunite(cluster)
+    assert cluster.values(1, b"k") == []

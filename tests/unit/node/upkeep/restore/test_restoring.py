@@ -1,0 +1,189 @@
+"""Records of a backup come into another cluster, and everything that is promised of a key still holds there."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+import pytest
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.base.limits import RESTORE_BATCHES_MAX
+from quorate.dynamo.requests import PutResult
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.versions.epochs import EPOCHS_PER_BLOCK
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, decode_record, encode_record
+from quorate.interface.store import Admin, RestoredRecord
+from quorate.node.upkeep.restore.restoring import EPOCHS_AHEAD_MAX
+from quorate.values.elements.changes import ADD, ASSIGN, Change
+from quorate.values.elements.elements import COUNTER, SET
+from quorate.values.requests import PutRequest
+from tests.unit.bucket_commands import records_of, restore
+from tests.unit.small_cluster import SmallCluster
+
+RECORD = encode_record(Record({1: 1}, [Sibling(1, 1, 1 << 16, b"v")]))
+
+
+def begin(target: SmallCluster, known_epoch: int, bucket: bytes = b"") -> list[bool]:
+    answers = [target.call(partial(node.begin_restore, bucket, known_epoch)) for node in target.nodes.values()]
+    return [answer.document["empty"] for answer in answers]
+
+
+def put(cluster: SmallCluster, value: bytes, node: int = 1, **more: object) -> PutResult:
+    result = cluster.put(node, b"k", value, **more)  # type: ignore[arg-type]
+    assert isinstance(result, PutResult), result
+    return result
+
+
+def restored(old: SmallCluster, records: list[RestoredRecord], size: int = 3) -> SmallCluster:
+    """A new cluster, which was created in the same millisecond as the old one, with these records."""
+    new = SmallCluster(size)
+    assert begin(new, max(node.storage.epochs.reserved for node in old.nodes.values())) == [True] * size
+    answer = restore(new, records)
+    assert answer == Admin({"restored": len(records)})
+    return new
+
+
+@pytest.mark.parametrize("size", [1, 3, 5])
+def test_every_replica_has_the_record_as_it_was(size: int) -> None:
+    old = SmallCluster()
+    put(old, b"one", 1, context=EMPTY_CONTEXT)
+    put(old, b"two", 2, context=EMPTY_CONTEXT)
+    old.world.run(100)
+    new = restored(old, records_of(old), size)
+    bodies = [body for body in new.bodies(b"k") if body is not None]
+    assert len(bodies) == min(size, 3) and set(bodies) == set(old.bodies(b"k"))
+    assert new.get(1, b"k") == old.get(1, b"k")
+
+
+def test_a_context_of_the_old_cluster_replaces_nothing_that_was_written_since() -> None:
+    """A client has the context of a write that came after the backup, and is lost. In the new cluster it must not cover
+    what others write there, which would have the same actor and number if epochs began alike."""
+    old = SmallCluster()
+    put(old, b"in the backup")
+    old.world.run(100)
+    records = records_of(old)
+    lost = put(old, b"lost").context
+    new = restored(old, records)
+    put(new, b"new")
+    put(new, b"by the old client", context=lost)
+    assert new.values(2, b"k") == [b"by the old client", b"new"]
+
+
+def test_a_context_of_the_old_cluster_replaces_what_it_has_seen() -> None:
+    old = SmallCluster()
+    context = put(old, b"in the backup").context
+    old.world.run(100)
+    new = restored(old, records_of(old))
+    put(new, b"by the old client", context=context)
+    assert new.values(2, b"k") == [b"by the old client"]
+
+
+def test_later_writes_and_deletes_win_over_a_second_restore() -> None:
+    old = SmallCluster()
+    put(old, b"old")
+    old.world.run(100)
+    records = records_of(old)
+    new = restored(old, records)
+    put(new, b"new", 2)
+    assert restore(new, records, 3) == Admin({"restored": 0, "written_since": 1})
+    assert new.values(1, b"k") == [b"new"]
+    new.delete(1, b"k", None)
+    assert restore(new, records) == Admin({"restored": 0, "deleted_since": 1})
+    assert new.values(2, b"k") == []
+    assert restore(SmallCluster(), records_of(new)) == Admin({"restored": 0, "tombstones": 1})
+
+
+@pytest.mark.parametrize(("conflicts", "outcome"), [("siblings", "restored"), ("none", "written_since")])
+@pytest.mark.parametrize(
+    "changes", [[Change(ADD, COUNTER, n) for n in (5, 1)], [Change(ASSIGN, SET + name, b"") for name in (b"a", b"b")]]
+)
+def test_a_key_that_a_client_wrote_first_is_merged_or_reported(
+    conflicts: Any, outcome: str, changes: list[Change]
+) -> None:
+    old, new = (SmallCluster(defaults=BucketProperties(conflicts=conflicts, strict=True)) for _ in range(2))
+    begin(new, max(node.storage.epochs.reserved for node in old.nodes.values()))
+    for cluster, change in zip((old, new), changes, strict=True):
+        cluster.world.run(1_000)
+        result = cluster.call(partial(cluster.nodes[1].put, PutRequest(b"b", b"k", changes=(change,))))
+        assert isinstance(result, PutResult)
+    assert restore(new, records_of(old)) == Admin({"restored": 0, outcome: 1})
+
+
+@pytest.mark.parametrize("held", [b"", b"b"])
+def test_clients_cannot_write_during_a_hold(held: bytes) -> None:
+    cluster = SmallCluster()
+    for node in cluster.nodes.values():
+        cluster.call(partial(node.hold_writes, held, 1_000))
+    for refused in (cluster.put(1, b"k", b"early"), cluster.delete(2, b"k", None)):
+        assert isinstance(refused, Failure) and refused.kind == "unavailable"
+    assert isinstance(cluster.put(1, b"k", b"v", bucket=b"other"), Failure) == (not held)
+    assert restore(cluster, [(b"b", b"k", RECORD)]) == Admin({"restored": 1})
+    cluster.world.run(1_000)
+    put(cluster, b"after the hold has expired")
+
+
+def test_a_bucket_under_another_name_in_the_same_cluster() -> None:
+    """Its keys have the actors of the others. New writes must not go on with these."""
+    cluster = SmallCluster()
+    put(cluster, b"old")
+    cluster.world.run(100)
+    copy = [(b"before", key, body) for _, key, body in records_of(cluster)]
+    put(cluster, b"present")
+    assert begin(cluster, 0) == [False] * 3
+    assert begin(cluster, 0, b"before") == [True] * 3
+    assert restore(cluster, copy) == Admin({"restored": 1})
+    assert cluster.values(1, b"k") == [b"present"]
+    assert [sibling.value for sibling in cluster.get(2, b"k", bucket=b"before").siblings] == [b"old"]  # type: ignore[union-attr]
+    put(cluster, b"changed", 2, bucket=b"before")
+    later = [(b"before", key, body) for _, key, body in records_of(cluster) if _ == b"b"]
+    assert restore(cluster, later) == Admin({"restored": 1})
+    found = cluster.get(3, b"k", bucket=b"before")
+    assert sorted(sibling.value for sibling in found.siblings) == [b"changed", b"present"]  # type: ignore[union-attr]
+    assert begin(cluster, 0, b"before") == [False] * 3
+
+
+def test_a_bucket_that_keeps_the_last_write_gets_one_value() -> None:
+    new = SmallCluster(defaults=BucketProperties(conflicts="lww"))
+    body = encode_record(Record({1: 1, 2: 1}, [Sibling(1, 1, 1 << 16, b"old"), Sibling(2, 1, 2 << 16, b"new")]))
+    assert restore(new, [(b"b", b"k", body)]) == Admin({"restored": 1})
+    assert [[one.value for one in decode_record(stored or b"").siblings] for stored in new.bodies(b"k")] == [
+        [b"new"]
+    ] * 3
+
+
+def test_it_takes_w_replicas() -> None:
+    cluster = SmallCluster()
+    cluster.kill(3)
+    assert restore(cluster, [(b"b", b"k", RECORD)]) == Admin({"restored": 1})
+    cluster.kill(2)
+    answer = restore(cluster, [(b"b", b"k", RECORD)])
+    assert isinstance(answer, Failure) and answer.kind == "unavailable" and "1 of 1 records" in answer.message
+
+
+def test_what_is_refused() -> None:
+    cluster = SmallCluster()
+    answer = restore(cluster, [(b"b", b"k", b"no record")])
+    assert isinstance(answer, Failure) and answer.kind == "caller"
+    node = cluster.nodes[1]
+    epoch = node.storage.epochs.reserved + EPOCHS_AHEAD_MAX + EPOCHS_PER_BLOCK
+    answer = cluster.call(lambda reply: node.begin_restore(b"", epoch, reply))
+    assert isinstance(answer, Failure) and "clock" in answer.message
+    cluster.engines[2].failure = StorageError("the disk is gone")
+    answer = cluster.call(lambda reply: cluster.nodes[2].begin_restore(b"", 0, reply))
+    assert isinstance(answer, Failure) and "the disk is gone" in answer.message
+    replies: list[Admin | Failure] = []
+    for _ in range(RESTORE_BATCHES_MAX + 1):
+        node.restore([(b"b", b"k", RECORD)], replies.append)
+    assert [reply.kind for reply in replies if isinstance(reply, Failure)] == ["overloaded"]
+    cluster.world.run(100)
+    assert len(replies) == RESTORE_BATCHES_MAX + 1
+
+
+def test_a_voting_region_of_one_node_can_be_restored_into() -> None:
+    defaults = BucketProperties(conflicts="none", strict=True)
+    new = SmallCluster(4, defaults=defaults, regions=("eu", "us", "us", "us"))
+    new.world.run(3_000)
+    assert isinstance(restore(new, [(b"b", b"k", RECORD)], 2), Admin)
+    assert new.values(3, b"k") == [b"v"]

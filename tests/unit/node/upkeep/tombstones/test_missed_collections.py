@@ -1,0 +1,419 @@
+"""Stores that were set back to an older state: what was deleted stays deleted, and nothing else is touched."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.base.errors import PeerError
+from quorate.base.failure import Failure
+from quorate.base.options import NodeOptions
+from quorate.base.ports import Space
+from quorate.dynamo.quorum.messages import Write
+from quorate.dynamo.repair.messages import LeafKeysReply
+from quorate.dynamo.requests import GetResult, PutResult
+from quorate.net.messages import PeerMessage, Status
+from quorate.node.common.introductions.messages import Introduction, IntroductionReply, StoreState
+from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply
+from quorate.replica.tombstones.stamps import make_stamp
+from tests.planted_bugs import caught
+from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, sweep
+from tests.unit.small_cluster import SmallCluster
+
+OPTIONS = NodeOptions(collect_quiet_ms=QUIET_MS)
+KEYS = [b"k%d" % index for index in range(40)]
+DELETED, KEPT = KEYS[:10], KEYS[10:]
+
+Disk = dict[tuple[Space, bytes], bytes]
+
+
+def stocked(size: int = 3, **more: Any) -> SmallCluster:
+    cluster = SmallCluster(size=size, partitions=64, options=OPTIONS, anti_entropy=True, **more)
+    for key in KEYS:
+        assert isinstance(cluster.put(1, key, b"v", w=3), PutResult)
+    cluster.world.run(100)
+    return cluster
+
+
+def copies(cluster: SmallCluster) -> dict[int, Disk]:
+    for node in cluster.nodes.values():
+        node.storage.commits.flush()
+    return {number: dict(engine.data) for number, engine in cluster.engines.items()}
+
+
+def delete_and_collect(cluster: SmallCluster, keys: list[bytes]) -> None:
+    for key in keys:
+        read = cluster.get(1, key, r=3)
+        assert isinstance(read, GetResult)
+        assert isinstance(cluster.delete(1, key, read.context), PutResult)
+    cluster.world.run(100)
+    cluster.wait(hours=GRACE_HOURS + 1)
+    collect(cluster)
+    assert all(cluster.bodies(key) == [None] * len(cluster.nodes) for key in keys)
+
+
+def set_back(cluster: SmallCluster, disks: dict[int, Disk], *numbers: int) -> None:
+    """Stop these nodes, put the older disks in, and start them again."""
+    for number in numbers:
+        cluster.kill(number)
+        cluster.engines[number].data = dict(disks[number])
+    cluster.come_back(*numbers)
+
+
+def held_back(cluster: SmallCluster, number: int) -> dict[int, bool]:
+    return cluster.nodes[number].bootstrap.held_back
+
+
+def caught_up(cluster: SmallCluster) -> bool:
+    return not any(node.storage.stamps.missed for node in cluster.nodes.values())
+
+
+def values_everywhere(cluster: SmallCluster, key: bytes) -> list[bytes]:
+    """What every node reads from all replicas, which is the same."""
+    found = [cluster.values(number, key, r=3) for number in cluster.nodes]
+    assert all(values == found[0] for values in found)
+    return found[0]
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("size", [3, 5])
+def test_an_old_disk_brings_nothing_back_and_only_what_was_collected_goes(size: int) -> None:
+    cluster = stocked(size)
+    disks = copies(cluster)
+    delete_and_collect(cluster, DELETED)
+    number = cluster.preference_list(DELETED[0])[0][1]
+    mine = [key for key in DELETED if number in cluster.preference_list(key)[0]]
+    cluster.sent.clear()
+    set_back(cluster, disks, number)
+    cluster.world.run(20_000)
+    assert caught_up(cluster)
+    assert [values_everywhere(cluster, key) for key in DELETED] == [[]] * len(DELETED)
+    assert [values_everywhere(cluster, key) for key in KEPT] == [[b"v"]] * len(KEPT)
+    assert cluster.counter("old_copies_removed") == len(mine)
+    moved = [m.records for _, _, m in cluster.sent if isinstance(m, LeafKeysReply) and m.records]
+    assert moved == [], "what the others hold just so stays where it is"
+
+
+@pytest.mark.sources
+def test_an_old_disk_that_keeps_everything_is_caught() -> None:
+    with caught("a-store-that-was-set-back-keeps-all"):
+        test_an_old_disk_brings_nothing_back_and_only_what_was_collected_goes(3)
+
+
+@pytest.mark.extended
+def test_a_collection_that_did_not_take_place_is_not_missed() -> None:
+    """It was proven before a member was set back, which has to confirm it once more and cannot."""
+    cluster = stocked()
+    for key in DELETED:
+        read = cluster.get(1, key, r=3)
+        assert isinstance(read, GetResult)
+        cluster.delete(1, key, read.context)
+    cluster.wait(hours=GRACE_HOURS + 1)
+    disks = copies(cluster)
+    sweep(cluster)
+    set_back(cluster, disks, 2)
+    cluster.world.run(QUIET_MS + 1_000)
+    for number in (1, 3):
+        cluster.nodes[number].introductions.again()
+    cluster.world.run(100)
+    assert not any(node.bootstrap.held_back or node.storage.stamps.missed for node in cluster.nodes.values())
+
+
+def test_only_partitions_in_which_something_was_collected_are_held_back() -> None:
+    cluster = stocked()
+    disks = copies(cluster)
+    delete_and_collect(cluster, DELETED[:1])
+    transmit = cluster.transmit
+    cluster.transmit = lambda *m: None if isinstance(m[2], HoldsReply) else transmit(*m)  # type: ignore[method-assign]
+    set_back(cluster, disks, 3)
+    partition = cluster.nodes[1].coordinator.place(cluster.bucket_view(), b"b", DELETED[0])[0]
+    assert list(held_back(cluster, 3)) == [partition]
+
+
+@pytest.mark.extended
+def test_while_a_partition_is_held_back_fallbacks_take_its_writes() -> None:
+    cluster = stocked(4)
+    key = DELETED[0]
+    write_replicas, (fallback,) = cluster.preference_list(key)
+    disks = copies(cluster)
+    delete_and_collect(cluster, [key])
+    transmit = cluster.transmit
+    cluster.transmit = lambda *m: None if isinstance(m[2], HoldsReply) else transmit(*m)  # type: ignore[method-assign]
+    set_back(cluster, disks, write_replicas[2])
+    assert held_back(cluster, write_replicas[2])
+    assert isinstance(cluster.put(write_replicas[0], key, b"again", w=3), PutResult)
+    assert isinstance(cluster.put(write_replicas[2], key, b"and again", w=1), PutResult), "another coordinates it"
+    for number in cluster.nodes:
+        read = cluster.get(number, key, r=2)
+        assert isinstance(read, GetResult) and b"v" not in [sibling.value for sibling in read.siblings]
+    assert isinstance(cluster.get(write_replicas[2], key, r=3), Failure), "two can tell"
+    assert cluster.hints()[fallback] == {write_replicas[2]: 1}
+    cluster.transmit = transmit  # type: ignore[method-assign]
+    cluster.world.run(60_000)
+    assert caught_up(cluster) and cluster.hints() == {}
+    assert b"v" not in values_everywhere(cluster, key) != []
+
+
+@pytest.mark.extended
+def test_a_crash_half_way_begins_anew() -> None:
+    cluster = stocked()
+    disks = copies(cluster)
+    delete_and_collect(cluster, DELETED)
+    transmit = cluster.transmit
+    answered: list[int] = []
+
+    def one_answer(sender: int, target: int, message: PeerMessage) -> None:
+        if isinstance(message, HoldsReply):
+            answered.append(sender)
+        if not isinstance(message, HoldsReply) or len(answered) <= 2:
+            transmit(sender, target, message)
+
+    cluster.transmit = one_answer  # type: ignore[method-assign]
+    set_back(cluster, disks, 3)
+    cluster.world.run(5_000)
+    assert 0 < cluster.counter("old_copies_removed") < len(DELETED)
+    cluster.kill(3)
+    cluster.transmit = transmit  # type: ignore[method-assign]
+    cluster.boot(3)
+    assert held_back(cluster, 3), "it knows before anybody has told it again"
+    cluster.kill(3)
+    cluster.come_back(3)
+    cluster.world.run(20_000)
+    assert caught_up(cluster)
+    assert [values_everywhere(cluster, key) for key in KEYS] == [[]] * 10 + [[b"v"]] * 30
+
+
+# --- nobody else can tell ---
+
+
+def test_all_set_back_together_empty_nothing() -> None:
+    cluster = stocked()
+    disks = copies(cluster)
+    delete_and_collect(cluster, DELETED)
+    for number in cluster.nodes:
+        cluster.kill(number)
+    set_back(cluster, disks, 1, 2, 3)
+    cluster.world.run(20_000)
+    assert [values_everywhere(cluster, key) for key in KEYS] == [[b"v"]] * len(KEYS)
+
+
+@pytest.mark.extended
+def test_all_set_back_to_different_days_go_by_the_latest() -> None:
+    """Deletes that were collected before the latest of the snapshots stay deleted; later ones are undone."""
+    cluster = stocked()
+    disks = {1: copies(cluster)[1]}
+    delete_and_collect(cluster, DELETED[:5])
+    disks[2] = copies(cluster)[2]
+    delete_and_collect(cluster, DELETED[5:])
+    disks[3] = copies(cluster)[3]
+    delete_and_collect(cluster, KEPT[:1])
+    for number in cluster.nodes:
+        cluster.kill(number)
+    set_back(cluster, disks, 1, 2, 3)
+    cluster.world.run(60_000)
+    assert caught_up(cluster)
+    assert [values_everywhere(cluster, key) for key in KEYS] == [[]] * 10 + [[b"v"]] * 30
+
+
+@pytest.mark.slow
+def test_all_replicas_of_a_key_set_back_keep_what_they_have() -> None:
+    """A rack is restored from its backups. The others know that something was deleted, and hold none of it."""
+    cluster = stocked(6)
+    key = DELETED[0]
+    write_replicas, _ = cluster.preference_list(key)
+    disks = copies(cluster)
+    delete_and_collect(cluster, DELETED)
+    for number in write_replicas:
+        cluster.kill(number)
+    set_back(cluster, disks, *write_replicas)
+    cluster.world.run(60_000)
+    assert caught_up(cluster)
+    assert values_everywhere(cluster, key) == [b"v"]
+    assert [values_everywhere(cluster, kept) for kept in KEPT] == [[b"v"]] * len(KEPT)
+
+
+@pytest.mark.slow
+def test_replicas_that_were_set_back_to_different_days_go_by_the_latest_of_them() -> None:
+    """None of them is whole, since the other nodes know of later collections."""
+    cluster = stocked(6)
+    key = DELETED[0]
+    (first, *others), _ = cluster.preference_list(key)
+    disks = {first: copies(cluster)[first]}
+    delete_and_collect(cluster, [key])
+    disks |= {number: copies(cluster)[number] for number in others}
+    partition = cluster.nodes[1].coordinator.place(cluster.bucket_view(), b"b", key)[0]
+    same = next(other for other in more_keys(cluster, partition) if other != key)
+    assert isinstance(cluster.put(1, same, b"w", w=3), PutResult)
+    delete_and_collect(cluster, [same])
+    for number in disks:
+        cluster.kill(number)
+    set_back(cluster, disks, *disks)
+    cluster.world.run(60_000)
+    assert caught_up(cluster)
+    assert values_everywhere(cluster, key) == []
+
+
+def more_keys(cluster: SmallCluster, partition: int) -> list[bytes]:
+    """Some that lie in this partition."""
+    place, view = cluster.nodes[1].coordinator.place, cluster.bucket_view()
+    return [key for key in (b"more%d" % index for index in range(1_000)) if place(view, b"b", key)[0] == partition]
+
+
+@pytest.mark.extended
+def test_what_has_a_single_replica_stays() -> None:
+    cluster = SmallCluster(partitions=64, options=OPTIONS, anti_entropy=True)
+    cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"n": "1", "r": "1", "w": "1"}, reply))
+    for key in KEYS:
+        assert isinstance(cluster.put(1, key, b"v"), PutResult)
+    disks = copies(cluster)
+    for key in DELETED:
+        read = cluster.get(1, key)
+        assert isinstance(read, GetResult)
+        cluster.delete(1, key, read.context)
+    cluster.wait(hours=GRACE_HOURS + 1)
+    collect(cluster)
+    (home,) = cluster.preference_list(KEPT[0])[0]
+    set_back(cluster, disks, home)
+    cluster.world.run(20_000)
+    assert caught_up(cluster)
+    for key in KEPT:
+        assert cluster.values(1, key) == [b"v"]
+
+
+@pytest.mark.slow
+def test_as_long_as_nobody_can_tell_it_waits() -> None:
+    """The only peer that has connected was set back as well, and less far; the third may know better."""
+    cluster = stocked()
+    disks = copies(cluster)
+    delete_and_collect(cluster, DELETED)
+    later = copies(cluster)
+    delete_and_collect(cluster, KEPT[:1])
+    cluster.kill(3)
+    cluster.kill(1)
+    cluster.kill(2)
+    cluster.engines[1].data, cluster.engines[2].data = dict(disks[1]), dict(later[2])
+    cluster.come_back(1, 2)
+    cluster.world.run(30_000)
+    assert not any(getattr(cluster.get(2, key, r=1), "siblings", None) for key in DELETED), "it took part in these"
+    cluster.come_back(3)
+    cluster.world.run(60_000)
+    assert caught_up(cluster)
+    assert [values_everywhere(cluster, key) for key in KEYS] == [[]] * 11 + [[b"v"]] * 29
+
+
+# --- whom it meets ---
+
+
+@pytest.mark.slow
+def test_a_peer_that_was_set_back_as_well_hears_of_it_before_it_can_spread_anything() -> None:
+    """Two old copies are connected with each other first; then one of them meets somebody who knows."""
+    cluster = stocked()
+    disks = copies(cluster)
+    delete_and_collect(cluster, DELETED)
+    for number in (1, 2):
+        cluster.kill(number)
+        cluster.engines[number].data = dict(disks[number])
+        cluster.cut_links |= {(number, 3), (3, number)}
+    cluster.come_back(1, 2)
+    cluster.world.run(3_000)
+    assert cluster.bodies(DELETED[0])[0] is not None, "nobody knows better yet"
+    cluster.cut_links -= {(1, 3), (3, 1)}
+    cluster.connect(1, 3)
+    cluster.world.run(40_000)
+    assert not any(cluster.bodies(key)[2] for key in DELETED)
+    cluster.heal()
+    cluster.world.run(40_000)
+    assert caught_up(cluster)
+    assert [values_everywhere(cluster, key) for key in KEYS] == [[]] * 10 + [[b"v"]] * 30
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("late_ms", [0, 4_500])
+@pytest.mark.parametrize("order", [(1, 2), (2, 1)])
+def test_a_peer_that_holds_an_old_copy_hears_of_it_also_from_one_that_holds_none(
+    order: tuple[int, int], late_ms: int
+) -> None:
+    """n1 is set back to a time before the key, and has nothing to ask about. n2 still has the value."""
+    cluster = SmallCluster(partitions=64, options=OPTIONS, anti_entropy=True)
+    key = DELETED[0]
+    disks = {1: copies(cluster)[1]}
+    assert isinstance(cluster.put(1, key, b"v", w=3), PutResult)
+    disks[2] = copies(cluster)[2]
+    delete_and_collect(cluster, [key])
+    for number in (1, 2):
+        cluster.kill(number)
+        cluster.engines[number].data = dict(disks[number])
+    cluster.cut(2, 3)
+    transmit = cluster.transmit
+
+    def late(*sent: Any) -> None:
+        """What n1 has learned takes long to reach n2."""
+        delayed = sent[:2] == (1, 2) and isinstance(sent[2], Introduction | IntroductionReply) and sent[2].state.stamps
+        cluster.world.at(late_ms if delayed else 0, lambda: transmit(*sent))
+
+    cluster.transmit = late  # type: ignore[method-assign]
+    cluster.come_back(*order)
+    cluster.world.run(30_000)
+    assert [body is None for body in cluster.bodies(key)] == [True, False, True], (
+        "nobody can tell n2 whether it may stay"
+    )
+    cluster.heal()
+    cluster.world.run(30_000)
+    assert caught_up(cluster) and values_everywhere(cluster, key) == []
+
+
+@pytest.mark.extended
+def test_a_new_disk_takes_the_stamps_over_and_nothing_waits_for_it_when_it_is_filled() -> None:
+    cluster = stocked()
+    disks = copies(cluster)
+    delete_and_collect(cluster, DELETED[:5])
+    cluster.wipe(2)
+    cluster.come_back(2)
+    cluster.world.run(20_000)
+    assert caught_up(cluster)
+    assert cluster.nodes[2].storage.stamps.stamps.keys() == cluster.nodes[1].storage.stamps.stamps.keys()
+    delete_and_collect(cluster, DELETED[5:])
+    cluster.kill(1)
+    set_back(cluster, disks, 3)  # Only the node with the new disk is there to tell it.
+    cluster.world.run(20_000)
+    cluster.come_back(1)
+    cluster.world.run(20_000)
+    assert [values_everywhere(cluster, key) for key in KEYS] == [[]] * 10 + [[b"v"]] * 30
+
+
+@pytest.mark.extended
+def test_an_old_hint_is_not_handed_over() -> None:
+    cluster = stocked(4)
+    key = DELETED[0]
+    write_replicas, (fallback,) = cluster.preference_list(key)
+    cluster.kill(write_replicas[2])
+    assert isinstance(cluster.put(write_replicas[0], key, b"w", w=3), PutResult)
+    disks = copies(cluster)
+    assert cluster.hints() == {fallback: {write_replicas[2]: 1}}
+    cluster.come_back(write_replicas[2])
+    cluster.world.run(3_000)
+    delete_and_collect(cluster, [key])
+    cluster.sent.clear()
+    set_back(cluster, disks, fallback)
+    cluster.world.run(20_000)
+    assert cluster.hints() == {} and caught_up(cluster)
+    assert not any(isinstance(message, Write) for sender, _, message in cluster.sent if sender == fallback)
+    assert values_everywhere(cluster, key) == []
+
+
+def test_what_a_peer_may_say_is_checked() -> None:
+    cluster = SmallCluster(options=OPTIONS)
+    with pytest.raises(PeerError, match="named partition 16"):
+        cluster.nodes[1].on_message(2, Introduction(1, StoreState(False, {16: (1, 1)})), 0.0)
+
+
+def test_who_misses_something_itself_says_so_instead_of_an_answer() -> None:
+    """A question about a collection that this node has never heard of is how it hears of it."""
+    cluster = stocked()
+    place = next(key for space, key in cluster.engines[2].data if space == Space.DATA)
+    cluster.sent.clear()
+    cluster.nodes[2].on_message(1, HoldsAsk(7, 1_000, cluster.ring.version, [(place, 1)], make_stamp(3, 1_000)), 0.0)
+    cluster.world.run(5)
+    assert HoldsReply(7, Status.NOT_READY, [], 0) in [message for _, _, message in cluster.sent]
+    assert list(held_back(cluster, 2)) == [int.from_bytes(place[:2], "big")]

@@ -1,0 +1,140 @@
+"""The removal of many keys at a time: its rate in simulated time, its bounds, and the backlog."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from quorate.base.limits import SCAN_CHUNK_BYTES
+from quorate.base.ports import Space
+from quorate.net.waits import run
+from quorate.node.upkeep.tombstones import collector
+from quorate.node.upkeep.tombstones import sweep as sweep_module
+from quorate.replica.tombstones.messages import Collect, CollectAsk
+from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, deleted, sweep
+from tests.unit.small_cluster import SmallCluster
+
+
+def expired(count: int, size: int = 3, value: bytes = b"v", hours: float = GRACE_HOURS + 1) -> SmallCluster:
+    cluster = SmallCluster(size=size, options=OPTIONS)
+    for index in range(count):
+        cluster.put(1, b"%05d" % index, value, ttl_ms=1_000)
+    cluster.world.run(100)
+    cluster.wait(hours=hours)
+    cluster.sent.clear()
+    return cluster
+
+
+def stored(cluster: SmallCluster) -> int:
+    return sum(space == Space.DATA for engine in cluster.engines.values() for space, _ in engine.data)
+
+
+def questions(cluster: SmallCluster) -> list[CollectAsk]:
+    return [message for _, _, message in cluster.sent if isinstance(message, CollectAsk)]
+
+
+def backlog(cluster: SmallCluster) -> int:
+    return sum(node.sweep.report()["backlog"] for number, node in cluster.nodes.items() if cluster.ports[number].alive)
+
+
+@pytest.fixture
+def tiny_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sweep_module, "COLLECT_BATCH_ENTRIES", 1)
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.usefixtures("tiny_batches")
+@pytest.mark.parametrize("size", [1, 4])
+def test_hundreds_of_batches_share_one_quiet_time(size: int) -> None:
+    """Many begin in the same millisecond, in different partitions."""
+    cluster = expired(300, size)
+    for node in cluster.nodes.values():
+        run(node.sweep.sweep_once(), lambda _: None)
+    cluster.world.run(QUIET_MS + 5_000)
+    assert stored(cluster) == 0
+    assert cluster.counter("collections_given_up") == cluster.counter("collections_without_proof") == 0
+
+
+def test_a_record_that_waits_is_not_proposed_again() -> None:
+    cluster = expired(20)
+    sweep(cluster)
+    asked = len(questions(cluster))
+    sweep(cluster)
+    assert len(questions(cluster)) == asked > 0
+    assert sum(node.sweep.report()["records_waiting"] for node in cluster.nodes.values()) == 20
+
+
+def test_a_key_that_is_written_again_keeps_only_itself() -> None:
+    cluster = expired(20)
+    sweep(cluster)
+    cluster.put(2, b"00007", b"new")
+    cluster.world.run(QUIET_MS + 1_000)
+    assert stored(cluster) == 3
+    assert cluster.values(1, b"00007", r=3) == [b"new"]
+
+
+@pytest.mark.usefixtures("tiny_batches")
+def test_the_sweep_waits_while_the_queue_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(collector, "COLLECT_WAITING_BYTES_MAX", 1)
+    cluster = expired(40, size=1)
+    run(cluster.nodes[1].sweep.sweep_once(), lambda _: None)
+    cluster.world.run(QUIET_MS / 2)
+    assert 0 < len(cluster.nodes[1].collector.waiting) < 40
+    cluster.world.run(50 * QUIET_MS)
+    assert stored(cluster) == 0
+
+
+@pytest.mark.extended
+def test_large_records_make_short_batches() -> None:
+    cluster = expired(9, value=bytes(SCAN_CHUNK_BYTES // 2))
+    collect(cluster)
+    assert max(len(question.entries) for question in questions(cluster)) <= 2
+    assert stored(cluster) == 0
+
+
+def test_a_large_store_is_swept_within_its_interval() -> None:
+    cluster = SmallCluster(size=1, options=replace(OPTIONS, sweep_interval_ms=10**9))
+    for index in range(1_000):
+        cluster.put(1, b"%05d" % index, b"v")
+    node = cluster.nodes[1]
+    node.sweep.records_of_last_pass = 10**12
+    run(node.sweep.sweep_once(), lambda _: None)
+    cluster.world.run(150)  # With the pauses of a small store, it takes 200 ms.
+    assert node.sweep.records_of_last_pass == 1_000
+
+
+def test_a_removal_that_names_a_key_twice_keeps_the_trees_exact() -> None:
+    cluster = expired(1, size=1)
+    node = cluster.nodes[1]
+    (key,) = [key for space, key in cluster.engines[1].data if space == Space.DATA]
+    found = node.storage.records.read(key)
+    assert found is not None
+    entries = [(key, found[0])] * 2
+    node.peers.dispatch.deliver(
+        2, Collect(1, 1_000, node.view.version, node.collector.horizon_ms(), entries, True), 0.0
+    )
+    cluster.world.run(1)
+    assert stored(cluster) == 0 and node.storage.trees.empty()
+
+
+def test_keys_that_are_removed_in_time_are_no_backlog() -> None:
+    cluster = expired(10)
+    sweep(cluster)
+    assert questions(cluster) and backlog(cluster) == 0
+
+
+def test_the_backlog_lasts_until_the_keys_are_removed() -> None:
+    cluster = SmallCluster(options=OPTIONS)
+    away = deleted(cluster)[2]
+    cluster.kill(away)
+    cluster.wait(hours=2 * GRACE_HOURS)
+    for _ in range(2):
+        collect(cluster)
+        assert backlog(cluster) == 1
+    cluster.join(away)
+    cluster.world.run(3_000)
+    sweep(cluster)
+    assert backlog(cluster) > 0
+    cluster.world.run(QUIET_MS + 1_000)
+    assert stored(cluster) == backlog(cluster) == 0

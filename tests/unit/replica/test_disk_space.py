@@ -1,0 +1,79 @@
+"""A disk that fills leaves RocksDB its reserve, and clients can still delete."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.base.limits import MIB
+from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.interface.reports.compaction import Room
+from quorate.replica.disk_space import keep_reserve
+from tests.unit.isolated_sessions import Clients
+
+GIB = 1024 * MIB
+NEARLY_FULL = Room(GIB, 500 * MIB, 400 * MIB)
+
+
+@pytest.mark.parametrize(
+    ("room", "takes"),
+    [
+        (Room(GIB, 900 * MIB, 100 * MIB), "all"),
+        (NEARLY_FULL, "deletes"),
+        (Room(GIB, 450 * MIB, 400 * MIB), "nothing"),
+        (Room(96 * MIB, 80 * MIB, 2 * MIB), "all"),
+        (Room(1000 * GIB, 40 * GIB, 2 * GIB), "all"),
+        (Room(1000 * GIB, 25 * GIB, 2 * GIB), "deletes"),
+    ],
+)
+def test_the_reserve_follows_the_store_and_not_the_disk(room: Room, takes: str) -> None:
+    read_only_mode = ReadOnlyMode()
+    keep_reserve(read_only_mode, room, 0.02)
+    assert ("nothing" if read_only_mode.reason else "deletes" if read_only_mode.no_growth else "all") == takes
+    assert not read_only_mode.broken
+    keep_reserve(read_only_mode, Room(room.disk_bytes, room.disk_bytes, 0), 0.02)
+    assert not read_only_mode.no_growth
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_full_nodes_refuse_only_what_adds_data(conflicts: str) -> None:
+    clients = Clients(3, BucketProperties(conflicts=conflicts, strict=conflicts == "none"))
+    client, nodes = clients.client(), clients.cluster.nodes
+    keep_reserve(nodes[1].read_only_mode, NEARLY_FULL, 0.02)
+    for key in "abcdef":
+        assert client.call("SET", key, "v") == b"OK", "the other nodes have room"
+    assert client.call("SADD", "set", "x", "y", "z") == 3
+
+    for node in nodes.values():
+        keep_reserve(node.read_only_mode, NEARLY_FULL, 0.02)
+    for write in [("SET", "new", "v"), ("SET", "new", ""), ("APPEND", "a", "v"), ("SADD", "set", "w"), ("INCR", "n")]:
+        assert client.call(*write).startswith("UNAVAILABLE"), write
+    removals = [("DEL", "a"), ("DEL", "b", "c"), ("GETDEL", "d"), ("EXPIRE", "e", 9), ("SREM", "set", "x")]
+    assert [client.call(*removal) for removal in removals] == [1, 2, b"v", 1, 1]
+    assert client.call("MGET", "a", "b", "d", "f", "new") == [None, None, None, b"v", None]
+    assert [(node.report()["state"], node.lacking()) for node in nodes.values()] == [("fenced", "")] * 3
+
+
+@pytest.mark.parametrize("pop", [("LPOP", "queue"), ("BLPOP", "queue", 0)])
+@pytest.mark.parametrize("after_ms", [1, 2, 3])
+def test_full_nodes_take_back_an_element_whose_client_has_left(pop: tuple, after_ms: int) -> None:
+    clients = Clients(3)
+    client, leaving = clients.client(), clients.client()
+    client.call("RPUSH", "queue", "a", "b")
+    for node in clients.cluster.nodes.values():
+        keep_reserve(node.read_only_mode, NEARLY_FULL, 0.02)
+    leaving.send(pop)
+    clients.cluster.world.run(after_ms)
+    has_element = bool(leaving.transport.written)
+    leaving.connection.connection_lost(None)
+    clients.cluster.world.run(500)
+    assert client.call("LRANGE", "queue", 0, -1) == [b"a", b"b"][has_element:]
+
+
+@pytest.mark.parametrize("full", [1, 2, 3])
+def test_a_store_into_its_source_works_beside_one_full_node(full: int) -> None:
+    clients = Clients(3, BucketProperties())
+    client = clients.client()
+    assert client.together(("SADD", "all", "a"), ("SADD", "more", "b")) == [1, 1]
+    keep_reserve(clients.cluster.nodes[full].read_only_mode, NEARLY_FULL, 0.02)
+    assert client.call("SUNIONSTORE", "all", "all", "more") == 2

@@ -1,0 +1,72 @@
+"""The range streamer: its chunks are bounded and fresh, cover their ranges, and never end early without notice."""
+
+from quorate.base.options import NodeOptions
+from quorate.net.waits import run
+from quorate.replica.streamer import CHUNK_RECORDS, RangeStreamer, partition_range, range_of
+from tests.unit.exchange_cluster import damage, names, plant, record_of, stored_key
+from tests.unit.small_cluster import SmallCluster
+
+
+def node_with(keys):
+    """A cluster whose node 1 has queued a record for each key, a streamer of that node, and the range of all keys."""
+    cluster = SmallCluster(options=NodeOptions(anti_entropy_interval_ms=0))
+    for key in keys:
+        plant(cluster, 1, key, record_of(b"v"))
+    return cluster, RangeStreamer(cluster.nodes[1].coordinator.parts), partition_range(0, cluster.ring.partitions)
+
+
+def consume(cluster, scan, on_chunk=lambda chunk: None):
+    """The chunks of a scan, and whether it has ended."""
+    chunks, ended = [], []
+
+    async def read():
+        async for chunk in scan:
+            chunks.append(chunk)
+            on_chunk(chunk)
+
+    run(read(), ended.append)
+    cluster.world.run(500)
+    return chunks, bool(ended)
+
+
+def keys_in(chunks):
+    return [copy.key for chunk in chunks for copy in chunk.copies]
+
+
+def test_bounded_chunks_have_each_record_once_in_order_including_queued_ones():
+    keys = names(2 * CHUNK_RECORDS + 1)
+    cluster, streamer, everything = node_with(keys)
+    chunks, ended = consume(cluster, streamer.records([everything]))
+    assert ended and keys_in(chunks) == sorted(stored_key(cluster, key) for key in keys)
+    assert max(chunk.count for chunk in chunks) <= CHUNK_RECORDS
+
+
+def test_small_ranges_share_a_chunk():
+    cluster, streamer, _ = node_with([b"a", b"b", b"c"])
+    wanted = sorted(stored_key(cluster, key) for key in (b"a", b"c"))
+    chunks, ended = consume(cluster, streamer.records(map(range_of, wanted)))
+    assert ended and len(chunks) == 1 and keys_in(chunks) == wanted
+
+
+def test_a_damaged_record_is_reported_and_is_no_copy():
+    cluster, streamer, everything = node_with([b"good", b"bad"])
+    damage(cluster, 1, b"bad")
+    chunks, _ = consume(cluster, streamer.records([everything]))
+    assert keys_in(chunks) == [stored_key(cluster, b"good")]
+    assert [key for chunk in chunks for key in chunk.damaged] == [stored_key(cluster, b"bad")]
+    assert cluster.nodes[1].storage.trees.counts_as_absent(stored_key(cluster, b"bad"))
+
+
+def test_a_stopped_scan_reads_no_more_and_does_not_end():
+    cluster, streamer, everything = node_with(names(CHUNK_RECORDS + 1))
+    chunks, ended = consume(cluster, streamer.records([everything]), lambda chunk: streamer.stop())
+    assert len(chunks) == 1 and not ended
+
+
+def test_a_copy_is_removed_only_if_it_is_unchanged():
+    cluster, streamer, everything = node_with([b"same", b"changed"])
+    chunks, _ = consume(cluster, streamer.records([everything]))
+    plant(cluster, 1, b"changed", record_of(b"newer", counter=2))
+    removed = [copy.key for chunk in chunks for copy in chunk.copies if streamer.remove(copy)]
+    assert removed == [stored_key(cluster, b"same")]
+    assert keys_in(consume(cluster, streamer.records([everything]))[0]) == [stored_key(cluster, b"changed")]

@@ -1,0 +1,98 @@
+"""Stamps of collections, by example."""
+
+from __future__ import annotations
+
+from quorate.replica.tombstones.stamps import CollectionStamps, make_stamp, time_of
+
+LAST = 2
+"""The highest number of any member."""
+
+
+def at(time_ms: int) -> int:
+    """The stamp of a collection at this time, by all members."""
+    return make_stamp(LAST, time_ms)
+
+
+def collect(stamp: int, *stores: CollectionStamps) -> None:
+    for store in stores:
+        assert store.may_confirm((0,), stamp)
+        store.confirm((0,), stamp)
+    for store in stores:
+        store.conclude((0,), stamp)
+
+
+def test_a_store_that_is_set_back_finds_out_what_it_missed_and_where() -> None:
+    one, other = CollectionStamps({}), CollectionStamps({})
+    collect(at(10), one, other)
+    snapshot = dict(one.stamps)
+    collect(at(20), one, other)
+    one = CollectionStamps(snapshot)
+    assert one.meet(other.stamps, 1) == [0]
+    assert one.missed == {0: at(20)} and not one.may_confirm((0,), at(30)) and one.may_confirm((1,), at(30))
+    assert other.meet(one.stamps, 2) == [] and not other.missed
+    assert CollectionStamps(one.stamps).missed == {0: at(20)}, "also after a restart"
+    one.catch_up(0)
+    assert not one.missed and one.may_confirm((0,), at(30))
+
+
+def test_a_proof_that_nobody_concluded_accuses_nobody() -> None:
+    one, other = CollectionStamps({}), CollectionStamps({})
+    one.confirm((0,), at(10))
+    assert other.meet(one.stamps, 2) == [] and not other.missed
+
+
+def test_a_late_question_is_refused() -> None:
+    """Set back to between the two, the store would count as one that took part in the collection of the first."""
+    store = CollectionStamps({})
+    store.confirm((0,), at(20))
+    assert not store.may_confirm((0,), at(10)) and not store.may_confirm((1, 0), at(20))
+
+
+def test_the_next_stamp_is_above_all_that_were_heard_of_whatever_the_clock_says() -> None:
+    store = CollectionStamps({1: (at(5), at(1_000))})
+
+    def next_ms(*partitions: int) -> int:
+        return time_of(store.next_stamp(partitions, LAST, 100))
+
+    assert (next_ms(0), next_ms(0, 1)) == (100, 1_001)
+    store.meet({0: (at(7_000), 0)}, 1)
+    store.heard((2,), 8_000)
+    assert (next_ms(0), next_ms(0, 1, 2)) == (7_001, 8_001)
+    assert store.latest_ms((0, 1)) == 7_000 and store.latest_ms((9,)) == 0
+
+
+def test_who_joined_later_has_missed_nothing() -> None:
+    founder, other = CollectionStamps({}), CollectionStamps({})
+    collect(make_stamp(1, 10), founder)
+    assert other.meet(founder.stamps, 2) == [] and not other.missed
+
+
+def test_a_founder_that_was_set_back_does_not_go_by_what_it_has_collected_since() -> None:
+    earlier, later = make_stamp(1, 10), make_stamp(1, 20)
+    other = {0: (earlier, earlier), 1: (at(30), at(30)), 2: (earlier, earlier)}
+    founder = CollectionStamps({0: (later, later), 1: (at(30), at(30)), 2: (later, 0), 3: (later, later)})
+    assert founder.compare_alone(other) == [0, 2, 3]
+    founder.meet(other, 1)
+    assert founder.missed == {0: earlier, 2: earlier}
+    assert founder.compare_alone(other) == []
+
+
+def test_a_store_that_holds_nothing_has_missed_everything() -> None:
+    """It cannot tell others what is an old copy."""
+    newcomer = CollectionStamps({})
+    newcomer.meet({0: (make_stamp(1, 10),) * 2}, 0)
+    assert newcomer.missed
+    newcomer.meet({0: (make_stamp(1, 20),) * 2}, 2)
+    assert newcomer.missed == {0: make_stamp(1, 10)}, "until it is filled"
+
+
+def test_a_collection_by_an_outdated_ring_covers_up_none_by_a_newer_one() -> None:
+    founder, other = CollectionStamps({}), CollectionStamps({})
+    collect(at(10), founder, other)
+    founder = CollectionStamps({})  # Set back to when it was alone.
+    collect(make_stamp(1, 20), founder)
+    assert other.meet(founder.stamps, 2) == []
+    assert founder.meet(other.stamps, 1) == [0] and founder.missed == {0: at(10)}
+    founder.catch_up(0)
+    assert not founder.may_confirm((0,), make_stamp(1, 30)), "by that ring it collects nothing any more"
+    assert not other.may_confirm((0,), at(10)) and other.may_confirm((0,), at(21))

@@ -1,0 +1,35 @@
+"""A reset whose marks would not fit into the record keeps them in a tree."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.base.limits import ELEMENTS_BYTES_MAX
+from quorate.dynamo.requests import PutResult
+from quorate.values.elements.changes import ADD, Change
+from quorate.values.elements.elements import HASH
+from quorate.values.requests import PutRequest
+from tests.unit.outcome_cluster import KEY, OutcomeCluster
+
+NAME_BYTES = 32_000
+FIELDS = [HASH + b"%03d" % number + b"." * NAME_BYTES for number in range(ELEMENTS_BYTES_MAX // NAME_BYTES + 2)]
+HALVES = FIELDS[::2], FIELDS[1::2]
+
+
+def with_counters_of_the_second_replica() -> OutcomeCluster:
+    cluster = OutcomeCluster(3, "siblings")
+    second = cluster.replicas[1]
+    for half in HALVES:
+        request = PutRequest(b"b", KEY, changes=tuple([Change(ADD, field, 50) for field in half]))
+        # As if it were forwarded, so that the second replica coordinates it.
+        done = cluster.call(lambda reply, put=request: cluster.nodes[second].coordinator.put(put, reply, 1_000))
+        assert isinstance(done, PutResult)
+    cluster.world.run(100)
+    return cluster
+
+
+@pytest.mark.extended
+def test_a_hash_with_many_counters_of_another_node_expires_and_moves() -> None:
+    cluster = with_counters_of_the_second_replica()
+    lines = ("EXPIRE b:k 100", "RENAME b:k b:new", "HLEN b:new", "EXISTS b:k")
+    assert [cluster.do(cluster.replicas[0], line) for line in lines] == [1, b"OK", len(FIELDS), 0]

@@ -1,0 +1,208 @@
+"""Work that depends on a collection's size or history takes short turns of the event loop too."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from quorate.data.typed.typed_values import MEDIA_TYPES
+from quorate.dynamo.ring.buckets import Conflicts
+from quorate.dynamo.versions.record import decode_record
+from quorate.net.waits import pause
+from quorate.values.crdt.sums import observed_resets_in
+from quorate.values.elements.elements import HASH
+from tests.unit.cluster_client import ClusterClient
+from tests.unit.long_commands import Longest, calls_per_turn, while_running
+from tests.unit.paged_cluster import both_kinds, client, cluster_of, fields
+from tests.unit.resp_session import command, parse_replies
+from tests.unit.small_cluster import SmallCluster
+
+pytestmark = pytest.mark.sources
+
+SIZE = 800
+SHORT = 130
+"""Pages. A tree of `SIZE` members has about 270."""
+
+
+@pytest.fixture
+def watch(pages_per_turn: Longest) -> Longest:
+    return pages_per_turn
+
+
+def slow_down(monkeypatch: pytest.MonkeyPatch, module: str, step_ms: int) -> None:
+    """Give the steps in `module` a duration, so that messages and timeouts come between them."""
+    monkeypatch.setattr(f"{module}.pause", lambda ports, _: pause(ports, step_ms))
+
+
+def transaction(cluster: SmallCluster, redis: ClusterClient, commands: list[list[Any]]) -> list[Any]:
+    """The replies in EXEC. A command that is pipelined behind it must not overtake it."""
+    words = [["MULTI"], *commands, ["EXEC"], ["EXISTS", commands[-1][1]]]
+    redis._connection.data_received(b"".join([command(*map(str, one)) for one in words]))
+    written = redis._transport.written
+    cluster.run_until(lambda: len(parse_replies(b"".join(written))) == len(words), "all commands have replies")
+    *_, replies, exists = parse_replies(b"".join(written))
+    written.clear()
+    assert exists == 1
+    return replies
+
+
+def scored(prefix: str, count: int) -> list[Any]:
+    return [word for number in range(count) for word in (number * 7 % count, f"{number:04}{prefix}")]
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("at_replica", [True, False])
+def test_a_collection_that_expired_and_was_written_again(at_replica: bool, watch: Longest):
+    cluster = cluster_of("siblings", 4, fanout=4)
+    redis = client(cluster, cluster.preference_list(b"k")[not at_replica][0])
+    redis.call("ZADD", "b:k", *scored("old", 60))
+    redis.call("PEXPIRE", "b:k", 50)
+    cluster.world.run(100)
+    counts = watch(cluster)
+    assert redis.call("ZADD", "b:k", *scored("new", 400)) == redis.call("ZCARD", "b:k") == 400
+    assert redis.call("ZREM", "b:k", "0000new") == 1
+    before = len(counts)
+    assert redis.call("ZRANK", "b:k", "0001new") == 6
+    assert sum(counts[before:]) < SHORT  # Only the change is looked at.
+    cluster.wait(0.2)
+    assert redis.call("ZADD", "b:k", -1, "last") == 1
+    assert decode_record(cluster.bodies(b"k")[0]).elements[-1].value.count == redis.call("ZCARD", "b:k") == 400
+    assert max(counts) < SHORT
+
+
+RESETS = [["DEL"], ["EXPIRE", 100], ["SET", "text"], ["KV.DEL", "OP", "one"], ["KV.DEL", "CTX"]]
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("words", RESETS, ids=str)
+def test_a_reset_of_a_collection_with_sums_of_another_node(words: list[Any], watch: Longest, monkeypatch):
+    cluster = cluster_of("siblings", fanout=4)
+    first, second, _ = cluster.preference_list(b"k")[0]
+    cluster.kill(first)
+    client(cluster, second).call("HSET", "b:k", *fields(range(SIZE)))
+    for number in (1, 400, 799):
+        client(cluster, second).call("HINCRBY", "b:k", f"f{number:05}n", 5)
+    cluster.come_back(first)
+    cluster.run_until(lambda: len(set(cluster.bodies(b"k"))) == 1, "the replicas agree")
+    redis = client(cluster, first)
+    if words[-1] == "CTX":
+        words = [*words, redis.call("KV.GET", "b:k")[0].decode()]
+        redis.call("HSET", "b:k", "unseen", 1)
+    if words[0] in ("DEL", "EXPIRE"):  # The search then takes longer than a request may.
+        slow_down(monkeypatch, "quorate.replica.pages.selections", 30)
+    counts = watch(cluster)
+    assert isinstance(redis.call(words[0], "b:k", *words[1:]), int | bytes)
+    assert [mark.amount for mark in observed_resets_in(decode_record(cluster.bodies(b"k")[0]).elements)] == [5, 5, 5]
+    assert max(counts) < SHORT
+    if "CTX" in words:
+        assert redis.call("HKEYS", "b:k") == [b"unseen"]
+
+
+@both_kinds
+def test_a_long_write_at_a_coordinator_that_has_missed_one(conflicts: Conflicts, watch: Longest):
+    cluster = cluster_of(conflicts, fanout=4)
+    first, second, third = cluster.preference_list(b"k")[0]
+    redis = client(cluster, first)
+    redis.call("HSET", "b:k", *fields(range(5)))
+    cluster.cut(first, second)
+    cluster.cut(first, third)
+    cluster.world.run(100)
+    assert client(cluster, second).call("HSET", "b:k", *fields(range(10))) == 5
+    cluster.heal()
+    cluster.run_until(lambda: cluster.nodes[first].peers.usable(second), "they are connected")
+    counts = watch(cluster)
+    assert redis.call("HSET", "b:k", *fields(range(SIZE), "new")) == SIZE - 10
+    assert max(counts) < SHORT
+
+
+@pytest.mark.slow
+def test_writes_of_two_regions_meet_a_long_one(watch: Longest, monkeypatch: pytest.MonkeyPatch):
+    cluster = cluster_of("siblings", 6, fanout=4, regions=("eu", "us"))
+    near, far = client(cluster, 1), client(cluster, 2)
+    near.call("HSET", "b:k", *fields(range(5)))
+    slow_down(monkeypatch, "quorate.node.common.pages.incremental_writes", 1)
+    counts, increments = watch(cluster), 0
+    for _ in while_running(cluster, near, "HSET", "b:k", *fields(range(SIZE))):
+        increments += 1
+        assert far.call("HINCRBY", "b:k", "n", 1) == increments
+    assert near.receive() == SIZE - 5
+    for _ in range(10):
+        increments += 1
+        assert far.call("HINCRBY", "b:k", "n", 1) == increments
+    cluster.world.run(1_000)
+    for redis in (near, far):
+        assert (redis.call("HLEN", "b:k"), int(redis.call("HGET", "b:k", "n"))) == (SIZE + 1, increments)
+    assert max(counts) < SHORT
+
+
+@pytest.mark.extended
+def test_a_transaction_with_long_writes_of_several_keys(watch: Longest, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr("quorate.data.workspaces.workspace.PAGE_FANOUT", 4)
+    slow_down(monkeypatch, "quorate.node.common.pages.incremental_writes", 20)  # Longer than most requests may take.
+    cluster = cluster_of("none", fanout=4)
+    redis, keys = client(cluster, 1), ["b:a", "b:c"]
+    counts = watch(cluster)
+    assert transaction(cluster, redis, [["HSET", key, *fields(range(SIZE))] for key in keys]) == [SIZE, SIZE]
+    assert [redis.call("HLEN", key) for key in keys] == [SIZE, SIZE]
+    assert max(counts) < SHORT
+
+
+def test_a_long_write_after_many_short_ones_in_a_transaction(watch: Longest, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr("quorate.data.workspaces.drafts._READ_PER_STEP", 64)
+    monkeypatch.setattr("quorate.data.workspaces.workspace.PAGE_FANOUT", 4)
+    cluster = cluster_of("none", fanout=4)
+    redis, counts = client(cluster, 1), watch(cluster)
+    commands = [["SADD", "b:k", *range(begin, begin + 100)] for begin in range(0, SIZE, 100)]
+    commands += [["SREM", "b:k", *range(300)], ["SCARD", "b:k"]]
+    assert transaction(cluster, redis, commands)[-2:] == [300, redis.call("SCARD", "b:k")] == [300, SIZE - 300]
+    assert max(counts) < SHORT
+
+
+def test_a_long_write_of_an_expired_register(watch: Longest):
+    cluster = cluster_of("none", fanout=4)
+    redis = client(cluster, 1)
+    redis.call("SET", "b:k", "text", "PX", 10)
+    cluster.world.run(20)
+    counts = watch(cluster)
+    assert redis.call("HSET", "b:k", *fields(range(SIZE))) == SIZE
+    assert max(counts) < SHORT
+
+
+@pytest.mark.extended
+def test_a_transaction_of_many_commands(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr("quorate.api.resp.batches._COMMANDS_PER_STEP", 100)
+    cluster = cluster_of("none", fanout=32)
+    planned = calls_per_turn(cluster, monkeypatch, "quorate.api.resp.batches", "_use_of")
+    looked_up = calls_per_turn(cluster, monkeypatch, "quorate.data.workspaces.drafts", "_element_change")
+    redis = client(cluster, 1)
+    redis.call("HSET", "b:k", 0, 0)
+    commands = [["HINCRBY", "b:k", number, 2] for number in range(600)] + [["INCR", "b:n"]] * 300
+    assert transaction(cluster, redis, commands) == [2] * 600 + list(range(1, 301))
+    assert (redis.call("HVALS", "b:k"), redis.call("GET", "b:n")) == ([b"2"] * 600, b"300")
+    assert max(planned) == 100 and 0 < max(looked_up) <= 256
+
+
+@both_kinds
+def test_a_batch_of_many_commands_is_divided_and_measured_in_steps(
+    conflicts: Conflicts, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr("quorate.api.resp.batches._COMMANDS_PER_STEP", 100)
+    cluster = cluster_of(conflicts, fanout=32)
+    counts = calls_per_turn(cluster, monkeypatch, "quorate.api.resp.batches", "held_bytes_of", "_use_of")
+    commands = [["ECHO", "between"], ["INCR", "b:n"]] * 450
+    found = transaction(cluster, client(cluster, 1), commands)
+    assert (found[::2], found[1::2]) == ([b"between"] * 450, list(range(1, 451)))
+    assert 100 <= max(counts) <= 201
+
+
+def test_a_collection_is_converted_to_and_from_json_in_steps(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr("quorate.data.typed.typed_values._MEMBERS_PER_STEP", 50)
+    cluster = cluster_of("siblings", fanout=32)
+    counts = calls_per_turn(cluster, monkeypatch, "quorate.data.typed.typed_values", "_text", "_bytes")
+    redis, document = client(cluster, 1), {f"f{number}": f"\udcff{number}" for number in range(500)}
+    assert isinstance(redis.call("KV.PUT", "b:k", json.dumps(document), "TYPE", MEDIA_TYPES[HASH]), bytes)
+    assert json.loads(redis.call("KV.GET", "b:k")[1][0][0]) == document
+    assert 0 < max(counts) <= 100

@@ -1,0 +1,46 @@
+"""Two versions of a large collection are merged by what differs, with the result of going through all elements."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from quorate.dynamo.versions.record import Element, Elements, Record
+from quorate.values.elements.merge import place_of, sync_elements
+
+ACTORS = [1 << 48, 2 << 48, 3 << 48]
+
+
+def random_element(random: Random, size: int) -> Element:
+    counter = random.randrange(1, 9)
+    return Element(b"s%05d" % random.randrange(size), random.choice(ACTORS), counter, counter)
+
+
+def version(elements: list[Element], random: Random, changes: int) -> Record:
+    """Without some of `elements`, and with some others."""
+    kept = set(elements) - set(random.sample(elements, min(changes, len(elements))))
+    kept |= {random_element(random, len(elements) + 1) for _ in range(changes)}
+    return Record({actor: random.randrange(1, 10) for actor in ACTORS}, [], tuple(sorted(kept, key=place_of)))
+
+
+def merged_one_by_one(left: Record, right: Record) -> Elements:
+    """An element stands if the other side has it, too, or has not heard of its event."""
+    found = set(left.elements) & set(right.elements)
+    for record, other in ((left, right), (right, left)):
+        found |= {element for element in record.elements if element.counter > other.clock[element.actor]}
+    return tuple(sorted(found, key=place_of))
+
+
+@pytest.mark.sample(8)
+@pytest.mark.parametrize("changes", [0, 1, 3, 30, 500])
+@pytest.mark.parametrize("size", [0, 1, 40, 256, 2_000])
+def test_merges_of_any_size(size: int, changes: int) -> None:
+    for seed in range(10):
+        random = Random(seed)
+        elements = list(dict.fromkeys([random_element(random, size + 1) for _ in range(size)]))
+        left, right = version(elements, random, changes), version(elements, random, changes)
+        merged = sync_elements(left, right)
+        assert merged == merged_one_by_one(left, right) == sync_elements(right, left)
+        if merged == left.elements:
+            assert merged is left.elements, "whoever merges can see that nothing has changed"
