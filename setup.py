@@ -26,7 +26,7 @@ from setuptools.command.build_py import build_py
 SOURCES = Path("src")
 sys.path.insert(0, str(SOURCES))
 
-from quorate._compiled import ENTRY_POINTS, MODULES, PACKAGE_PATH, build_path  # noqa: E402 - from this checkout
+from quorate._compiled import ENTRY_POINTS, HEADER, MODULES, PACKAGE_PATH, build_path  # noqa: E402
 from quorate._platform import usable_cores  # noqa: E402
 
 PACKED = "bdist_wheel" in sys.argv and os.environ.get("QUORATE_COMPILE") != "0" and build_path().exists()
@@ -64,48 +64,6 @@ UNIT_BYTES = 1_000_000
 """How much generated C is compiled in one piece. Larger pieces need more memory, and keep fewer cores busy."""
 JOBS = min(usable_cores(), 16)
 """C files that are compiled at a time. The bound limits the memory that the compilers use together."""
-FIELD_CACHE = b"""
-#include <Python.h>
-#include <structmember.h>
-#include <CPy.h>
-#ifndef Py_GIL_DISABLED
-/* The last type and name that one place in the code has read. An offset of 0 means that the name is no slot. */
-typedef struct { unsigned int version; Py_ssize_t offset; PyObject *name; } FieldCache;
-
-static void find_field(PyTypeObject *type, PyObject *name, FieldCache *cache) {
-    int is_plain = type->tp_getattro == PyObject_GenericGetAttr && PyUnicode_CheckExact(name);
-    PyObject *found = is_plain ? _PyType_Lookup(type, name) : NULL;
-    cache->offset = 0;
-    cache->version = type->tp_version_tag;
-    if (found && cache->version && Py_IS_TYPE(found, &PyMemberDescr_Type)) {
-        PyMemberDef *member = ((PyMemberDescrObject *)found)->d_member;
-        if (member->type == T_OBJECT_EX && !member->flags && PyType_IsSubtype(type, PyDescr_TYPE(found)))
-            cache->offset = member->offset;
-    }
-    Py_XSETREF(cache->name, Py_NewRef(name));
-}
-
-static __attribute__((noinline)) PyObject *read_slowly(PyObject *object, PyObject *name, FieldCache *cache) {
-    if (Py_TYPE(object)->tp_version_tag != cache->version || name != cache->name)
-        find_field(Py_TYPE(object), name, cache);
-    return PyObject_GetAttr(object, name);
-}
-
-static __attribute__((noinline)) PyObject *read_field(PyObject *object, PyObject *name, FieldCache *cache) {
-    if (Py_TYPE(object)->tp_version_tag == cache->version && name == cache->name && cache->offset) {
-        PyObject *value = *(PyObject **)((char *)object + cache->offset);
-        if (value)
-            return Py_NewRef(value);
-    }
-    return read_slowly(object, name, cache);
-}
-
-#undef CPyObject_GetAttr
-#define CPyObject_GetAttr(object, name) ({ static FieldCache cache; read_field((object), (name), &cache); })
-#endif
-"""
-"""C code that precedes the generated code. mypyc looks up a struct's field by name at every read, which takes 160
-instructions. This remembers the field's offset until the type changes, as Python's interpreter does for slots."""
 MYPY_SETTINGS = """
 [mypy]
 strict = True
@@ -144,11 +102,21 @@ def extensions() -> list[Extension]:
     return found
 
 
+def check_patch(applies: bool, reason: str) -> None:
+    """Stop the compilation if mypyc has changed what a patch relies on. The build could be silently slow or wrong."""
+    if not applies:
+        raise SystemExit(
+            f"A patch of mypyc no longer applies: {reason}. "
+            "Install the version of mypy that pyproject.toml names, or update the patch in setup.py."
+        )
+
+
 def generate_c() -> list[Extension]:
     """Run mypyc. Returns the library with all the code, and a shim for each module, which Python imports."""
-    from mypy.options import PER_MODULE_OPTIONS  # noqa: PLC0415 - only there for the compiler
+    from mypy.options import PER_MODULE_OPTIONS, Options  # noqa: PLC0415 - only there for the compiler
     from mypyc.build import mypycify  # noqa: PLC0415
 
+    check_patch(hasattr(Options(), "preserve_asts"), "mypy has no option preserve_asts")
     # mypyc sets this internal option for all modules, which makes mypy check the bodies of all imported functions.
     PER_MODULE_OPTIONS.add("preserve_asts")
     settings = Path("build", "mypy.ini")
@@ -162,10 +130,13 @@ def generate_c() -> list[Extension]:
 def join_generated_files(sources: list[str]) -> list[str]:
     """Join the C files of the modules into larger units. Each file includes a megabyte of the same headers."""
     generated = [Path(source) for source in sources if Path(source).name.startswith(GENERATED)]
+    reads_fields = any(b"CPyObject_GetAttr(" in file.read_bytes() for file in generated)
+    check_patch(reads_fields, f"the generated code never calls CPyObject_GetAttr, which {HEADER} replaces")
+    header = (SOURCES / HEADER).read_bytes()
     units: list[bytes] = []
     for file in generated:
         if not units or len(units[-1]) > UNIT_BYTES:
-            units.append(FIELD_CACHE)
+            units.append(header)
         units[-1] += file.read_bytes()
     joined = [Path("build", f"{GENERATED}unit_{number}.c") for number in range(len(units))]
     for file, unit in zip(joined, units, strict=True):
@@ -179,7 +150,9 @@ def join_shims(shims: list[Extension]) -> list[Extension]:
     for shim in shims:
         # Each shim ends with the same function, which only Windows needs.
         lines = Path(shim.sources[0]).read_text().splitlines(keepends=True)
-        texts[ENTRY_POINTS[shim.name]] += "".join(line for line in lines if "PyInit___init__" not in line)
+        kept = [line for line in lines if "PyInit___init__" not in line]
+        check_patch(kept != lines, f"the shim of {shim.name} does not define PyInit___init__")
+        texts[ENTRY_POINTS[shim.name]] += "".join(kept)
     for name, text in texts.items():
         Path("build", f"{name}.c").write_text(text)
     return [Extension(name, [f"build/{name}.c"]) for name in texts]
@@ -191,7 +164,9 @@ def throw_one_argument(runtime: Path) -> None:
     Python 3.12 deprecates that. Under `-W error`, a cancelled call of the asynchronous client would raise the warning.
     """
     deprecated = "PyObject_CallFunctionObjArgs(_m, type, value, traceback, NULL)"
-    runtime.write_text(runtime.read_text().replace(deprecated, "PyObject_CallOneArg(_m, value)"))
+    text = runtime.read_text()
+    check_patch(deprecated in text, f"{runtime.name} does not call {deprecated}")
+    runtime.write_text(text.replace(deprecated, "PyObject_CallOneArg(_m, value)"))
 
 
 class Package(Distribution):
@@ -242,11 +217,12 @@ class WithCompiledModules(build_py):
             shutil.copytree(build_path(), Path(self.build_lib) / build_path().relative_to(PACKAGE_PATH.parent))
 
 
-with tempfile.TemporaryDirectory() as folder:
-    setup(
-        distclass=Package,
-        ext_modules=extensions(),
-        cmdclass={"build_ext": BuildIntoFolder, "build_py": WithCompiledModules},
-        # Not build/, where files of older versions would stay and be packed again.
-        options={"build": {"build_base": folder}},
-    )
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as folder:
+        setup(
+            distclass=Package,
+            ext_modules=extensions(),
+            cmdclass={"build_ext": BuildIntoFolder, "build_py": WithCompiledModules},
+            # Not build/, where files of older versions would stay and be packed again.
+            options={"build": {"build_base": folder}},
+        )

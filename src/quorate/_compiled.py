@@ -33,6 +33,8 @@ PACKAGE_PATH: Final = Path(__file__).parent
 BUILDS_PATH: Final = PACKAGE_PATH / "compiled"
 MODULES: Final = tuple((PACKAGE_PATH / "compiled_modules.txt").read_text().split())
 """Files that are compiled, relative to the package's parent."""
+HEADER: Final = "quorate/field_cache.h"
+"""C code that is compiled with them."""
 CONSTANTS: Final = (
     "quorate/_platform.py",
     "quorate/adapters/storage/rocksdb_open.py",
@@ -115,7 +117,7 @@ def run_upon_sources() -> None:
 def build_path() -> Path:
     """The folder that a build of these sources, for this Python, has or would have."""
     digest = hashlib.blake2b(EXTENSION_SUFFIXES[0].encode(), digest_size=16)
-    for name in ("quorate/_compiled.py", *MODULES, *CONSTANTS):
+    for name in ("quorate/_compiled.py", HEADER, *MODULES, *CONSTANTS):
         digest.update((PACKAGE_PATH.parent / name).read_bytes())
     return BUILDS_PATH / digest.hexdigest()
 

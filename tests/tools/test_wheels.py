@@ -13,6 +13,7 @@ from zipfile import ZipFile
 
 import pytest
 
+from quorate._compiled import HEADER
 from tests.small_package import Package, clean_environment
 
 pytestmark = pytest.mark.extended
@@ -92,6 +93,7 @@ def test_a_source_distribution_can_build_a_wheel(checkout: Checkout, tmp_path_fa
     (checkout.path,) = folder.iterdir()
     wheel, _ = checkout.wheel(CC=NO_COMPILER)
     assert wheel.name.endswith("-py3-none-any.whl"), "compiled modules are not sources"
+    assert HEADER in ZipFile(wheel).namelist(), "every start reads it, to find the build of its sources"
 
 
 def test_required_modules_that_cannot_be_compiled_are_an_error(checkout: Checkout) -> None:

@@ -106,7 +106,7 @@ def test_who_wants_the_sources_gets_them(package: Package) -> None:
     assert done.stdout.splitlines() == ["pure Python: QUORATE_PURE=1", str(package.path / "one.py")]
 
 
-@pytest.mark.parametrize("changed", ["quorate/one.py", _compiled.CONSTANTS[-1]])
+@pytest.mark.parametrize("changed", ["quorate/one.py", _compiled.HEADER, _compiled.CONSTANTS[-1]])
 def test_a_changed_source_runs_as_it_is_now(package: Package, changed: str) -> None:
     package.build()
     (package.path.parent / changed).write_text("# changed\n")
