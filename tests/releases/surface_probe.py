@@ -15,6 +15,7 @@ import importlib.metadata
 import inspect
 import json
 import os
+import pkgutil
 import re
 import shlex
 import socket
@@ -39,8 +40,8 @@ MANY = 5
 PROTOCOLS = re.compile(r"__(init|a?enter|a?exit|a?iter|await|len|bool|getitem|contains)__")
 BUILT_BY_USERS = re.compile(r"Got|Sibling|.*(Error|Unknown|Unavailable|Overloaded|NotMet)")
 """Classes whose constructors programs call, in their own tests for example."""
-HELPERS = re.compile(r"_|Lifetime")
-"""Classes that no public method returns."""
+CLIENT_MODULES = re.compile(r"quorate\.client\.a?synchronous(?!_calls)\w*")
+"""Modules whose classes programs use: what `Bucket.map`, `Bucket.lock` and the like return."""
 KEYED_BY_DATA = re.compile(r"n\d+|[\d.@:]+|n\d+\W.*|probe.*")
 """Members of JSON objects that are named after a node, a number or a bucket."""
 COUNTERS = ("counters", "comparisons")
@@ -77,11 +78,7 @@ def declared() -> Facts:
     for module in map(importlib.import_module, ("quorate", "quorate.aio")):
         for name in module.__all__:
             yield from below(f"python / {module.__name__}.{name}", python_object(getattr(module, name)))
-    for name, module in list(sys.modules.items()):
-        if re.fullmatch(r"quorate\.client\.a?synchronous_(collections|locks)", name):
-            for kind in vars(module).values():  # What `Bucket.map`, `Bucket.lock` and the like return.
-                if inspect.isclass(kind) and kind.__module__ == name and not HELPERS.match(kind.__name__):
-                    yield from below(f"python / {name}.{kind.__name__}", python_object(kind))
+    yield from client_classes()
     ring = sys.modules.get("quorate.dynamo.ring.ring") or sys.modules["quorate.core.ring.ring"]  # Moved after 0.10.
     for kind in (ring.Ring, ring.Member):  # What `Client.ring` returns.
         yield from ((f"python / {kind.__name__} / {field}", PRESENT) for field in kind.__struct_fields__)
@@ -90,6 +87,19 @@ def declared() -> Facts:
         yield f"setting / {field.name}", PRESENT
     yield "setting / required", [field.name for field in msgspec.structs.fields(NodeConfiguration) if field.required]
     yield from ((f"exit code / {name}", code) for name, code in vars(exit_codes).items() if type(code) is int)
+
+
+def client_classes() -> Facts:
+    """The classes of both clients, under each of their modules from which a program can import them.
+
+    `declared` lists the methods of `Client` and `Bucket` under their exported names.
+    """
+    for module in pkgutil.iter_modules(importlib.import_module("quorate.client").__path__, "quorate.client."):
+        if CLIENT_MODULES.fullmatch(module.name):
+            for name, kind in inspect.getmembers(importlib.import_module(module.name), inspect.isclass):
+                if CLIENT_MODULES.fullmatch(kind.__module__) and not name.startswith("_"):
+                    facts = iter([("", PRESENT)]) if name in ("Client", "Bucket") else python_object(kind)
+                    yield from below(f"python / {module.name}.{name}", facts)
 
 
 def python_object(thing: Any) -> Facts:

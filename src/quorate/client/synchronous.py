@@ -21,6 +21,7 @@ from quorate.client.blocking import Blocking, blocking, finish, iterating
 from quorate.client.calls.synchronous import SyncCalls
 from quorate.client.connections.tls import without_scheme
 from quorate.client.synchronous_collections import Counter, Map, Set, SortedSet
+from quorate.client.synchronous_collections import Lifetime as Lifetime  # noqa: PLC0414 - releases have had it here
 from quorate.client.synchronous_locks import Lock
 from quorate.client.values import Codec, Got, got_of_reply, not_met
 from quorate.client.wire import commands
