@@ -12,7 +12,7 @@ from quorate.server.backups.in_s3 import S3Archive
 from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.service import BackupService
 from quorate.server.backups.writer import prune
-from tests.unit.server.backup_nodes import IDS, Node
+from tests.unit.server.backups.backup_nodes import IDS, Node
 
 MEMBERS = ["n1", "n2", "n3"]
 

@@ -13,7 +13,7 @@ from quorate.server.backups.in_s3 import S3Archive
 from quorate.server.backups.object_store import ObjectStore, _translated
 from quorate.server.backups.parts import chosen_backup, verify
 from quorate.server.backups.writer import BackupFailed
-from tests.unit.server.backup_nodes import Node
+from tests.unit.server.backups.backup_nodes import Node
 
 FIRST, SECOND, THIRD = (f"2026120{day}T000000Z" for day in (1, 2, 3))
 

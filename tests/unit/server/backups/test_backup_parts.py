@@ -19,7 +19,7 @@ from quorate.server.backups.parts import (
     verify,
 )
 from quorate.server.backups.writer import BackupFailed, PartWriter, prune
-from tests.unit.server.backup_nodes import IDS, Node
+from tests.unit.server.backups.backup_nodes import IDS, Node
 
 
 @pytest.fixture

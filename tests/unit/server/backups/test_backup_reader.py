@@ -25,7 +25,7 @@ from quorate.storage.envelope import digest_of, pack
 from quorate.values.pages.layout import unpaged
 from quorate.values.transactions.traces import ANY, Traces
 from tests.unit.paged_cluster import busy_hash, entries_of, pages_of
-from tests.unit.server.backup_nodes import IDS, Node, metadata
+from tests.unit.server.backups.backup_nodes import IDS, Node, metadata
 
 A, B, C = storage_key(1, b"b", b"a"), storage_key(2, b"b", b"b"), storage_key(2, b"other", b"c")
 

@@ -12,7 +12,7 @@ from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings, BucketTable
 from quorate.interface.backups.coverage import straddles_conversion, uncovered_partitions
 from quorate.server.backups.service import _Written
-from tests.unit.server.backup_nodes import IDS, metadata
+from tests.unit.server.backups.backup_nodes import IDS, metadata
 from tests.unit.small_cluster import SmallCluster
 
 PARTITIONS = 16
