@@ -14,6 +14,7 @@ from quorate.base.ranges import Body, Count, Reason, Text
 FailureKind = Literal["caller", "wrong type", "unavailable", "overloaded", "unknown", "stale"]
 INTERNAL_ERROR: Final = "an internal error has ended the request; the log has more"
 WITH_CONFLICTS: Final = "the bucket has just become always writable"
+WITHOUT_CONFLICTS: Final = "the bucket has just changed to conflicts=none"
 
 
 class Code(Enum):

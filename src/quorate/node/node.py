@@ -50,7 +50,6 @@ from quorate.node.admin.service import RingService
 from quorate.node.available.expiry.forward import serve_forwarded
 from quorate.node.available.expiry.messages import ForwardExpiry
 from quorate.node.available.merging import open_puts
-from quorate.node.available.merging.put import Forwarder
 from quorate.node.available.moved_copies import begin_move
 from quorate.node.available.replica import ExtendedReplica
 from quorate.node.common.introductions.introductions import Introductions
@@ -58,6 +57,7 @@ from quorate.node.common.introductions.messages import Introduction, Introductio
 from quorate.node.common.pages.transfer import PageTransfer
 from quorate.node.common.parts.messages import FarWrite
 from quorate.node.common.parts.peers import NodePeers
+from quorate.node.common.requests.forward import Forwarder
 from quorate.node.common.ring.confirmation import confirm_ring
 from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.committer import Committer

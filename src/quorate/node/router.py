@@ -6,10 +6,10 @@ A bucket is either always writable, as in the Dynamo paper, or has `conflicts=no
 |---|---|---|
 | plain | whole values in always-writable buckets, and all gets there | `node.available.plain.path` |
 | merging | writes of counters and collections in always-writable buckets | `node.available.merging.path` |
-| consensus | everything in `conflicts=none` buckets (`bucket.serialised`) | `node.consistent.groups.path` |
+| group | everything in `conflicts=none` buckets (`bucket.serialised`) | `node.consistent.groups.path` |
 
-Each path extends the paper's coordinator, `dynamo.quorum.coordinator`. A change of a TTL becomes a put under
-`conflicts=none`, and otherwise runs in `node.available.expiry.operation`.
+The paths are siblings. Each extends the paper's coordinator, and passes writes through the same `Admission`.
+A change of a TTL becomes a put under `conflicts=none`, and otherwise runs in `node.available.expiry.operation`.
 
 Deleting or replacing a bucket starts a new *bucket epoch*, whose keys are stored under another name. So the router
 first rewrites the request to use the name of the bucket's current epoch (`node.common.buckets.live_buckets`).
@@ -38,6 +38,7 @@ from quorate.metadata.view import NodeView
 from quorate.node.available.expiry.operation import ExpiryOperation, ExpiryReply
 from quorate.node.available.leases.service import Leases
 from quorate.node.available.merging.path import MergingPath
+from quorate.node.available.plain.operations import PlainOperations
 from quorate.node.available.plain.path import PlainPath
 from quorate.node.available.plain.replacing import PlainPut
 from quorate.node.common.buckets.live_buckets import LiveBuckets
@@ -45,8 +46,8 @@ from quorate.node.common.buckets.lone_writes import LoneWrites
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import KeyQueues, WaitingRequest
 from quorate.node.common.parts.peers import NodePeers
-from quorate.node.consistent.groups.path import GroupPath
-from quorate.node.consistent.path import change_register_expiry
+from quorate.node.common.requests.admission import Admission
+from quorate.node.consistent.groups.path import GroupPath, change_register_expiry
 from quorate.replica.storage import NodeStorage
 from quorate.values.requests import PutRequest
 
@@ -70,9 +71,10 @@ class Router(NodeContext):
         self.leases = Leases(self)
         self.live_buckets = LiveBuckets(self)
         self.lone_writes = LoneWrites(self)
-        self._plain = PlainPath(self, self.live_buckets, self.lone_writes, self.leases.requeuer)
-        self._merging = MergingPath(self, self.live_buckets, self.lone_writes, self.leases)
-        self.group_path = GroupPath(self, self.live_buckets, self.lone_writes, self.leases)
+        operations, admission = PlainOperations(self), Admission(self, self.live_buckets, self.lone_writes)
+        self._plain = PlainPath(operations, admission, self.leases.requeuer)
+        self._merging = MergingPath(operations, admission, self.leases)
+        self.group_path = GroupPath(operations, admission, self.leases.locks)
         self.coordinator = self._plain
 
     def get(self, request: GetRequest, reply: GetReply, remaining_ms: int = 0) -> None:

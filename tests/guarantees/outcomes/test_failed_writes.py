@@ -12,7 +12,7 @@ from quorate.data.session import Session as DataSession
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.interface.store import ExpiryRequest
-from quorate.node.consistent.path import change_register_expiry
+from quorate.node.consistent.groups.path import change_register_expiry
 from quorate.values.requests import ForwardPut, PutRequest
 from tests.planted_bugs import caught
 from tests.unit.redis_cluster import TaggedCluster

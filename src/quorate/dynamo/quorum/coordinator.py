@@ -17,7 +17,7 @@ from typing import Final
 from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import BYTES_PER_MS_MIN, RECORD_BYTES_MAX, REQUEST_TIMEOUT_MAX_MS
-from quorate.dynamo.quorum.forward import ForwardOperation
+from quorate.dynamo.quorum.forward import ForwardOperation, reachable
 from quorate.dynamo.quorum.get_batches import GetBatches
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get, Job, Put
@@ -25,6 +25,7 @@ from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.put_batches import BatchedPut, PutBatches
 from quorate.dynamo.quorum.put_operation import NewRecord
 from quorate.dynamo.quorum.put_plan import PutPlan, plan_put
+from quorate.dynamo.quorum.repeat_policy import RepeatPolicy
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.store.new_versions import Coordinated
 from quorate.dynamo.store.records import Previous
@@ -37,7 +38,7 @@ LEFT: Final = "this node has left the cluster, and no replica can be reached fro
 
 
 class Coordinator:
-    """Serves the paper's get and put. Subclasses in `quorate.node` add features by overriding its protected methods."""
+    """Serves the paper's get and put. A full node's three paths add features by overriding its protected methods."""
 
     def __init__(self, operations: Operations) -> None:
         parts = operations.parts
@@ -82,7 +83,7 @@ class Coordinator:
             get.reply(self._cannot_serve(get))
             return
         replicas = self.peers.nearest_first(get.placement.other_read_replicas, self.peers.requests.next_rotation())
-        forward = ForwardOperation(self.parts, get, replicas, asks_suspects=True)
+        forward = ForwardOperation(self.parts, get, reachable(self.peers, replicas, True), RepeatPolicy(is_put=False))
         forward.start(self._get_as_fallback, self.restart_get)
 
     def _get_as_fallback(self, get: Get) -> None:
@@ -101,28 +102,31 @@ class Coordinator:
 
     def put(self, put: Put) -> None:
         """Write a new version to w nodes. This node coordinates if it is a replica, and otherwise forwards the put."""
-        refusal = self.refusal("w", put.w, put.bucket.n_max)
-        size_bytes, limit = len(put.request.value), self.ports.options.value_bytes_max
-        if refusal is None and size_bytes > limit:
-            refusal = Failure("caller", f"the value has {size_bytes} bytes; the limit is {limit}")
-        if refusal is not None:
-            self._refuse_unchecked(put, refusal)
-        else:
-            self._route(put, size_bytes)
-
-    def refuse(self, put: Put, failure: Failure) -> None:
-        put.reply(self.load.put_failed(failure))
-
-    def _refuse_unchecked(self, put: Put, failure: Failure) -> None:
-        """Refuse a put with `failure`. A subclass may first check whether the put is invalid, and report that."""
-        self.refuse(put, failure)
-
-    def _route(self, put: Put, size_bytes: int) -> None:
-        put.timeout_ms = put.timeout_ms or self.time_limit_ms(put.request.timeout_ms, size_bytes)
+        refusal, limit = self.refusal("w", put.w, put.bucket.n_max), self.ports.options.value_bytes_max
+        if refusal is None and put.size_bytes > limit:
+            refusal = Failure("caller", f"the value has {put.size_bytes} bytes; the limit is {limit}")
+        if not self._admit(put, refusal):
+            return
         if self._is_good_coordinator(put) and not self._is_read_only_for(put):
+            self._count_write(put)
             self.coordinate_put(put)
         else:
             self._forward_put(put)
+
+    def _admit(self, put: Put, refusal: Failure | None) -> bool:
+        """Set the time limit of `put`, or reply with `refusal` if there is one. Returns True if the put proceeds."""
+        if refusal is not None:
+            self.refuse(put, refusal)
+            return False
+        put.timeout_ms = put.timeout_ms or self.time_limit_ms(put.request.timeout_ms, put.size_bytes)
+        return True
+
+    def _count_write(self, put: Put) -> None:
+        request = put.request
+        self.load.traffic.note_write(put.partition, request.bucket, request.key, put.size_bytes, False)
+
+    def refuse(self, put: Put, failure: Failure) -> None:
+        put.reply(self.load.put_failed(failure))
 
     def _is_good_coordinator(self, put: Put) -> bool:
         """True if this node is a replica of the key, and is not still bootstrapping data that the put needs."""
@@ -144,7 +148,11 @@ class Coordinator:
     def _new_forward(self, put: Put) -> ForwardOperation:
         # Always prefer the same replica, so that a client's pipelined puts take effect in the order they were sent.
         replicas = self.peers.in_order(put.placement.other_read_replicas)
-        return ForwardOperation(self.parts, put, replicas, put.bucket.strict or put.request.strict)
+        targets = reachable(self.peers, replicas, put.bucket.strict or put.request.strict)
+        return ForwardOperation(self.parts, put, targets, self._repeat_policy(put))
+
+    def _repeat_policy(self, put: Put) -> RepeatPolicy:
+        return RepeatPolicy(is_put=True)
 
     def _cannot_serve(self, job: Job) -> Failure:
         """The failure for a forwarded request that this node cannot coordinate. A request is never forwarded twice."""

@@ -3,6 +3,8 @@
 Each target gets a third of the time limit to answer. A get moves on to the next replica whenever one does not answer. A
 put moves on only if it certainly did not arrive, because two coordinators would store it twice. A put that may have
 arrived never ends as "not done". If no replica takes the request, this node serves it as a fallback.
+
+A `RepeatPolicy` relaxes these rules for writes whose repeats the replicas recognise.
 """
 
 from __future__ import annotations
@@ -12,19 +14,23 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, ClassVar, Final
 
-from msgspec.structs import replace
-
 from quorate.base.errors import CallerError, PeerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, check_bucket_name, check_key
+from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Get, Put, partition_of
-from quorate.dynamo.quorum.messages import ForwardGet, ForwardPlainPut, ForwardReply
-from quorate.dynamo.requests import GetResult, PutResult
-from quorate.net.messages import PeerMessage
+from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
+from quorate.dynamo.quorum.repeat_policy import GIVE_UP, RESTART, USUAL, RepeatPolicy
 
 FORWARDS_SEEN_MAX: Final = 65_536
 """How many forwarded writes are remembered to detect duplicates. Fewer arrive within one request's time limit."""
+
+
+def reachable(peers: Peers, replicas: list[int], or_suspects: bool) -> list[int]:
+    """The `replicas` that are not suspected. If there are none, `or_suspects` returns all of them instead."""
+    usable = [member for member in replicas if peers.usable(member)]
+    return replicas if or_suspects and not usable else usable
 
 
 class ForwardOperation:
@@ -32,20 +38,19 @@ class ForwardOperation:
 
     reply_kinds: ClassVar[tuple[type, ...]] = (ForwardReply,)
 
-    def __init__(self, parts: Parts, job: Get | Put, replicas: list[int], asks_suspects: bool) -> None:
-        """Prepare to try `replicas` in order. Suspected ones are skipped, unless all are and `asks_suspects` is set."""
-        peers = parts.peers
+    def __init__(self, parts: Parts, job: Get | Put, candidates: list[int], policy: RepeatPolicy) -> None:
+        """Prepare to try `candidates` in order."""
         self.parts = parts
         self.job = job
         self.is_put = isinstance(job, Put)
         self.request: Any = job.request
         self.reply: Callable[[Any], None] = job.reply
         self.version = parts.view.version
-        self.asks_suspects = asks_suspects
-        self.candidates = [member for member in replicas if peers.usable(member)]
-        if asks_suspects and not self.candidates:
-            self.candidates = replicas
-        self.patience_ms = peers.patience_ms(job.placement.other_read_replicas)
+        self.policy = policy
+        self.candidates = candidates
+        awaits_regions = self.is_put and job.bucket.every_region
+        replicas = job.placement.all_replicas if awaits_regions else job.placement.other_read_replicas
+        self.patience_ms = parts.peers.patience_ms(replicas)
         """Extra time for the target's own round trip to the farthest replica."""
         self.attempt_ms = job.timeout_ms / 3
         """How long each target has to answer."""
@@ -54,6 +59,8 @@ class ForwardOperation:
         self.is_target_reported = False
         """True once the failure detector has been told that the target is late."""
         self.may_have_arrived = False
+        self.why_unknown = ""
+        """The message of the last target that reported an unknown outcome; empty if none has."""
         self.id = 0
 
     def start(self, as_fallback: Callable[[Any], None], restart: Callable[[Any, Any], None]) -> None:
@@ -74,10 +81,10 @@ class ForwardOperation:
         if member != self.target:
             return
         result, detector = message.result, self.parts.peers.detector
-        is_done = type(result) is (PutResult if self.is_put else GetResult)
+        is_done = type(result) is self.policy.result_kind
         if not is_done and type(result) is not Failure:
-            raise PeerError(f"the answer to a {type(self.request).__name__} was a {type(result).__name__}")
-        if self.patience_ms or self.job.placement.spans_regions or self._target_may_wait():
+            raise PeerError(f"the answer to a forwarded request was a {type(result).__name__}")
+        if self.patience_ms or self.job.placement.spans_regions or self.policy.target_may_wait:
             detector.on_result(member)
         else:
             detector.on_answer(member, self.parts.ports.clock.monotonic_ms() - self.sent_ms)
@@ -87,6 +94,22 @@ class ForwardOperation:
             self._finish(result)
 
     def _on_failure(self, failure: Failure) -> None:
+        step = self.policy.step_after(failure)
+        if step == USUAL:
+            self._on_usual_failure(failure)
+        elif step == GIVE_UP:
+            self._give_up()
+        elif step == RESTART:
+            self._note_attempt()
+            self._restart()
+        elif self.candidates or self.policy.may_take_over:
+            self.why_unknown = failure.message
+            self._note_attempt()
+            self._next_target()
+        else:
+            self._finish(failure)
+
+    def _on_usual_failure(self, failure: Failure) -> None:
         kind = failure.kind
         if kind == "unknown":
             self._finish(failure)
@@ -109,13 +132,13 @@ class ForwardOperation:
     def on_disconnected(self, member: int) -> None:
         if member == self.target:
             self._note_attempt()
-            if self._may_try_next():
+            if self._may_be_repeated():
                 self._next_target()
             else:
                 self._give_up()
 
     def owed(self) -> Iterable[tuple[int, float]]:
-        if self.job.placement.spans_regions or self._target_may_wait():
+        if self.job.placement.spans_regions or self.policy.target_may_wait:
             return ()
         return ((self.target, self.sent_ms + self.patience_ms),)
 
@@ -128,7 +151,7 @@ class ForwardOperation:
 
     def on_time(self) -> None:
         self._note_attempt()
-        if not self.is_target_reported and not self._target_may_wait():
+        if not self.is_target_reported and not self.policy.target_may_wait:
             self.is_target_reported = True
             now_ms = self.parts.ports.clock.monotonic_ms()
             self.parts.peers.detector.on_timeout(self.target, now_ms - self.sent_ms, now_ms)
@@ -137,54 +160,32 @@ class ForwardOperation:
     def _on_late_target(self) -> None:
         remaining_ms, requests = self._remaining_ms(), self.parts.peers.requests
         is_last_third = remaining_ms < 1.5 * self.attempt_ms
-        if remaining_ms <= 0 or (self._should_take_over(is_last_third) and self._may_retry()):
+        policy, detector = self.policy, self.parts.peers.detector
+        has_stopped = self.target in detector.silent or self.target in detector.suspects
+        if (
+            (has_stopped and policy.abandon(self.target, self.request))
+            or remaining_ms <= 0
+            or (policy.stops_waiting(is_last_third, has_stopped) and policy.may_retry(self.parts.load, has_stopped))
+        ):
             self._give_up()
-        elif self._may_be_repeated() and self.candidates and self._may_retry():
+        elif self._may_be_repeated() and self.candidates and policy.may_retry(self.parts.load, has_stopped):
             requests.remind(self.id, min(self.attempt_ms, remaining_ms))
             self._next_target()
         else:
             requests.remind(self.id, remaining_ms if is_last_third else self.attempt_ms)
 
-    # --- Rules that subclasses change, for writes whose repeats nodes can recognise ---
+    # --- Steps ---
 
     def _note_attempt(self) -> None:
-        """Record that the target has not answered, but may have served the request."""
+        """Record that the target has sent no result, but may have served the request."""
         self.may_have_arrived = True
+        self.request = self.policy.as_repeat(self.request)
 
     def _may_be_repeated(self) -> bool:
-        return not (self.is_put and self.may_have_arrived)
-
-    def _may_try_next(self) -> bool:
-        return self._may_be_repeated() and bool(self.candidates)
-
-    def _may_retry(self) -> bool:
-        return self.parts.load.retries.take()
-
-    def _may_take_over(self) -> bool:
-        """True if this node may coordinate the request itself, even though a target may already be coordinating it."""
-        return False
-
-    def _should_take_over(self, is_last_third: bool) -> bool:
-        """True if this node should stop waiting and coordinate. The last third of the time limit is reserved for
-        that."""
-        return is_last_third and self._may_take_over()
-
-    def _target_may_wait(self) -> bool:
-        """True if the target may delay its answer on purpose, so that a late answer is no sign of a failure."""
-        return False
-
-    def _message(self, remaining_ms: int) -> PeerMessage:
-        if self.is_put:
-            return ForwardPlainPut(self.id, remaining_ms, self.version, self.request)
-        return ForwardGet(self.id, remaining_ms, self.version, self.request)
+        return self.policy.is_repeatable or not self.may_have_arrived
 
     def _request_to_restart(self, left_ms: int) -> Any:
-        return replace(self.request, timeout_ms=left_ms)
-
-    def _why_unknown(self) -> str:
-        return f"the write was handed to {self.parts.peers.names([self.target])[0]}, which did not answer"
-
-    # --- Steps ---
+        return self.policy.to_restart(self.request, left_ms, self.job.timeout_ms - left_ms)
 
     def _remaining_ms(self) -> float:
         return self.job.timeout_ms - (self.parts.ports.clock.monotonic_ms() - self.started_ms)
@@ -193,7 +194,9 @@ class ForwardOperation:
         ports, remaining_ms = self.parts.ports, max(1, int(self._remaining_ms()))
         while self.candidates:
             self.target = self.candidates.pop(0)
-            if ports.transport.send(self.target, self._message(remaining_ms)):
+            if ports.transport.send(
+                self.target, self.policy.message(self.id, remaining_ms, self.version, self.request)
+            ):
                 self.sent_ms, self.is_target_reported = ports.clock.monotonic_ms(), False
                 ports.count("forwards")
                 return
@@ -201,15 +204,18 @@ class ForwardOperation:
 
     def _give_up(self) -> None:
         """Stop forwarding. Serve the request here if that is safe and time is left, and otherwise fail it."""
+        if self.may_have_arrived:
+            self.policy.on_unanswered()
         parts, job, remaining_ms = self.parts, self.job, int(self._remaining_ms())
-        if remaining_ms > 0 and (not self.may_have_arrived or self._may_take_over()):
+        if remaining_ms > 0 and (not self.may_have_arrived or self.policy.may_take_over):
             self._close()
             parts.ports.count("forwards_taken_over", int(self.may_have_arrived))
             job.request, job.reply, job.timeout_ms = self.request, self._reply_to_repeat(), remaining_ms
             self.as_fallback(job)
             return
         if self.is_put and self.may_have_arrived:
-            failure = parts.peers.failure("unknown", self._why_unknown(), [])
+            why = f"the write was handed to {parts.peers.names([self.target])[0]}, which did not answer"
+            failure = parts.peers.failure("unknown", self.why_unknown or why, [])
         else:
             why = "no replica of this key could be reached"
             failure = parts.peers.failure("unavailable", why, list(job.placement.read_replicas))

@@ -43,10 +43,11 @@ class Get(Job):
 class Put(Job):
     """A put that `w` nodes must acknowledge."""
 
-    __slots__ = ("reply", "request", "w")
+    __slots__ = ("reply", "request", "size_bytes", "w")
 
     def __init__(self, bucket: BucketView, request: PlainPutRequest, reply: PutReply, remaining_ms: int = 0) -> None:
         super().__init__(bucket, request.bucket, request.key, remaining_ms)
         self.request = request
         self.reply = reply
         self.w = request.w or bucket.w
+        self.size_bytes = len(request.value)

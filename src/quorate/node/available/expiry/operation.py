@@ -30,7 +30,7 @@ from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.interface.store import ExpiryRequest, ExpiryResult
 from quorate.net.messages import NO_PREVIOUS
-from quorate.node.available.expiry.forward import ExpiryForward
+from quorate.node.available.expiry.forward import forward_expiry
 from quorate.node.available.leases.quorum_lease import OVERTAKEN, Grantor, QuorumLease
 from quorate.node.available.plain.put import ExtendedPut, lacks_replica
 from quorate.node.common.context import NodeContext
@@ -70,8 +70,7 @@ class ExpiryOperation:
             if node.view.is_retired(key):
                 return await self._route_again()
             if not node.view.is_near(placement.read_replicas[0]):
-                forward = ExpiryForward(node, request, placement.read_replicas, self._left_ms())
-                return await Wait[ExpiryResult | Failure](forward.start)
+                return await Wait[ExpiryResult | Failure](partial(forward_expiry, node, request, self._left_ms()))
             lease = QuorumLease(self._grantor, key, EXPIRE)
             await lease.acquired(self._left_ms())
             result = node.load.put_failed(lease.refusal) if lease.refusal else await self._attempt(key, lease)

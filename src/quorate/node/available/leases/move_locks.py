@@ -31,6 +31,7 @@ from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.dynamo.gossip.answers import Answers, ask
+from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
@@ -228,6 +229,14 @@ class MoveLocks:
     def awaits_release(self) -> bool:
         newest = next(reversed(self._locks.values()), None)
         return newest is not None and self._node.ports.clock.monotonic_ms() < newest.since_ms + newest.holds_ms
+
+    def admit(self, put: Put, request: PutRequest) -> bool:
+        """True if the write can proceed. False if it locks or unlocks its key, or must wait for a lock."""
+        if self.intercepts(put.key, request, put.w, put.timeout_ms, put.reply):
+            return False
+        if request.lock_token:
+            put.reply = self.holding(put.key, put.timeout_ms, put.reply)
+        return True
 
     def intercepts(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> bool:
         """Handle `request` if it concerns a lock or must wait for one. False: the caller writes it as usual."""

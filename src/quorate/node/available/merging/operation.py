@@ -29,7 +29,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorate.base.errors import CallerError, Overloaded, PeerError, StorageError
-from quorate.base.failure import Failure
+from quorate.base.failure import WITHOUT_CONFLICTS, Failure
 from quorate.base.keyspace import key_hash, split_storage_key
 from quorate.base.steps import run
 from quorate.dynamo.quorum.get_operation import GetOperation
@@ -52,13 +52,7 @@ from quorate.node.available.leases.quorum_lease import OVERTAKEN, QuorumLease, a
 from quorate.node.available.merging.open_puts import records_after
 from quorate.node.available.merging.pending_write import MISSED, PendingWrite
 from quorate.node.available.merging.put import ElementPut, put_of
-from quorate.node.available.plain.put import (
-    WITHOUT_CONFLICTS,
-    are_out_of_reach,
-    element_coordinator,
-    lacks_replica,
-    witnesses_for,
-)
+from quorate.node.available.plain.put import are_out_of_reach, element_coordinator, lacks_replica, witnesses_for
 from quorate.node.common.buckets.live_buckets import RETIRED
 from quorate.node.common.pages.incremental_writes import precompute, select
 from quorate.node.common.parts.key_queues import WaitingRequest

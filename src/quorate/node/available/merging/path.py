@@ -7,71 +7,50 @@ missing each other's writes, and nearly every write would need a correction (`va
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from quorate.base.failure import WITH_CONFLICTS, Failure
-from quorate.dynamo.quorum.forward import ForwardOperation
+from quorate.dynamo.quorum.forward import ForwardOperation, reachable
 from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.requests import GetRequest
+from quorate.net.waits import run
 from quorate.node.available.leases.move_locks import first_region_ms, needs_one_coordinator
 from quorate.node.available.leases.service import Leases
 from quorate.node.available.merging.operation import ElementOperation
 from quorate.node.available.plain.put import are_out_of_reach, lacks_replica, witnesses_for
-from quorate.node.common.buckets.live_buckets import LiveBuckets
-from quorate.node.common.buckets.lone_writes import LoneWrites
-from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import WaitingRequest
-from quorate.node.common.requests.forward import RetryingForward
-from quorate.node.common.requests.path import Path, is_for_register, request_of
+from quorate.node.common.requests.admission import Admission, is_for_register, request_of
+from quorate.node.common.requests.forward import RepeatById
+from quorate.node.common.requests.path import Path
 from quorate.values.crdt.removals import is_targeted
 from quorate.values.leased_writes import takes_data
 from quorate.values.requests import PutRequest
 
 
-class OrderedForward(RetryingForward):
-    """Forwards a write to the replica that orders the writes of its key."""
+class MergingPath(Path):
+    """Queues each key's writes at one replica."""
 
-    def __init__(self, node: NodeContext, leases: Leases, put: Put) -> None:
-        request, others = request_of(put), put.placement.other_read_replicas
-        is_fixed = bool(request.changes) and needs_one_coordinator(request)
-        super().__init__(node, put, list(others) if is_fixed else node.peers.in_order(others))
-        self._origin_nodes = leases.origin_nodes
-        if put.placement.first_sides:
-            self.patience_ms += first_region_ms(node, request, put.placement)
-
-    def _on_late_target(self) -> None:
-        """Stop waiting for an unresponsive coordinator, if the request is a pop or GETDEL whose outcome this node can
-        get from the other replicas (`node.available.leases.in_doubt`)."""
-        if self._origin_nodes.can_resolve(self.request) and self._has_target_stopped():
-            now_ms = self.node.ports.clock.monotonic_ms()
-            # Suspect the coordinator, so that the requests that resolve the outcome go to another replica.
-            self.node.peers.detector.suspect(self.target, now_ms, "it has stopped responding during a pop or GETDEL")
-            self._give_up()
-        else:
-            super()._on_late_target()
-
-    def _has_target_stopped(self) -> bool:
-        detector = self.node.peers.detector
-        return self.target in detector.silent or self.target in detector.suspects
-
-
-class OrderedPath(Path):
-    """The base class for writes that one replica queues by key: those of this module, and those of `conflicts=none`
-    buckets."""
-
-    def __init__(self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, leases: Leases) -> None:
-        super().__init__(node, live_buckets, lone_writes, leases.requeuer)
+    def __init__(self, operations: Operations, admission: Admission, leases: Leases) -> None:
+        super().__init__(operations, admission)
         self.leases: Final = leases
 
-    def _on_changes_from_client(self, put: Put) -> None:
-        node, request, reply = self.node, request_of(put), put.reply
-        if not request.timeout_ms:
-            put.timeout_ms += first_region_ms(node, request, put.placement)
-        if takes_data(request.changes):
-            request, reply = self.leases.origin_nodes.open(request, reply, put.timeout_ms)
-        put.request, put.reply = request, self.leases.locks.following_up(request, put.timeout_ms, reply)
+    def _admit(self, put: Put, refusal: Failure | None) -> bool:
+        if not self.admission.admit(put, refusal, False):
+            return False
+        if not put.is_forwarded:
+            request, reply = request_of(put), put.reply
+            if not request.timeout_ms:
+                put.timeout_ms += first_region_ms(self.node, request, put.placement)
+            if takes_data(request.changes):
+                request, reply = self.leases.origin_nodes.open(request, reply, put.timeout_ms)
+            put.request, put.reply = request, self.leases.locks.following_up(request, put.timeout_ms, reply)
+        return True
 
     def _is_good_coordinator(self, put: Put) -> bool:
+        return self._is_first_replica(put) or (request_of(put).is_requeue and self._may_store(put))
+
+    def _is_first_replica(self, put: Put) -> bool:
         if not super()._is_good_coordinator(put):
             return False
         own, replicas = self.ports.number, put.placement.read_replicas
@@ -81,24 +60,25 @@ class OrderedPath(Path):
             return next((one for one in replicas if one == own or self.peers.usable(one)), 0) == own
         return self.peers.in_order(replicas)[:1] == [own]
 
+    def _forward_put(self, put: Put) -> None:
+        request = request_of(put)
+        if request.is_requeue and not put.is_forwarded:
+            run(self.leases.requeuer.put(put.key, request), put.reply)
+        else:
+            super()._forward_put(put)
+
     def _new_forward(self, put: Put) -> ForwardOperation:
-        return OrderedForward(self.node, self.leases, put)
+        request, others = request_of(put), put.placement.other_read_replicas
+        replicas = list(others) if needs_one_coordinator(request) else self.peers.in_order(others)
+        targets = reachable(self.peers, replicas, put.bucket.strict or request.strict)
+        forward = ForwardOperation(self.parts, put, targets, _MergingRepeats(put, request, self.leases))
+        if put.placement.first_sides:
+            forward.patience_ms += first_region_ms(self.node, request, put.placement)
+        return forward
 
-    def _passes_move_locks(self, put: Put, request: PutRequest) -> bool:
-        """True if the write can proceed. False if `node.available.leases.move_locks` handles it instead, because the
-        write locks or unlocks the key for a command such as RENAME, or must wait for that lock."""
-        locks = self.leases.locks
-        if locks.intercepts(put.key, request, put.w, put.timeout_ms, put.reply):
-            return False
-        if request.lock_token:
-            put.reply = locks.holding(put.key, put.timeout_ms, put.reply)
-        return True
-
-
-class MergingPath(OrderedPath):
     def coordinate_put(self, put: Put) -> None:
         node, request, placement = self.node, request_of(put), put.placement
-        if not self._passes_move_locks(put, request):
+        if not self.leases.locks.admit(put, request):
             return
         witnesses = witnesses_for(node, request, put.bucket, placement, put.key, put.w)
         if are_out_of_reach(node, witnesses, placement) and not is_targeted(request.changes):
@@ -119,6 +99,22 @@ class MergingPath(OrderedPath):
             ElementOperation(self, self.leases, key, writes, done).advance()
         else:
             done(key)
+
+
+class _MergingRepeats(RepeatById):
+    """A pop or GETDEL need not wait for a stopped target: the replicas have its outcome (`in_doubt`)."""
+
+    def __init__(self, put: Put, request: PutRequest, leases: Leases) -> None:
+        super().__init__(put, request)
+        self._leases: Final = leases
+
+    def abandon(self, target: int, request: Any) -> bool:
+        if not self._leases.origin_nodes.can_resolve(request):
+            return False
+        # Suspect the coordinator, so that the requests that resolve the outcome go to another replica.
+        node, why = self._leases.node, "it has stopped responding during a pop or GETDEL"
+        node.peers.detector.suspect(target, node.ports.clock.monotonic_ms(), why)
+        return True
 
 
 def _merges(request: GetRequest | PutRequest) -> bool:

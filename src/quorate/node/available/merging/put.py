@@ -13,11 +13,11 @@ forwarding node has acknowledged without `ANSWERED`.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, cast
+from typing import Final, cast
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash
-from quorate.dynamo.quorum.messages import Conflict, ForwardReply
+from quorate.dynamo.quorum.messages import Conflict
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.requests import PutReply, PutResult
@@ -28,9 +28,10 @@ from quorate.node.available.plain.put import ExtendedPut, witnesses_for
 from quorate.node.available.witnesses import Witnesses
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.requests.forward import Forwarder
 from quorate.storage.envelope import digest_of
 from quorate.values.crdt.edits import edits_between
-from quorate.values.crdt.messages import EarlyResult, Edit, PartialWrite
+from quorate.values.crdt.messages import Edit, PartialWrite
 from quorate.values.pages.layout import is_paged
 from quorate.values.plain.results import written_context
 from quorate.values.versions.losers import without_losers
@@ -40,23 +41,6 @@ _ANSWERED: Final = int(Status.ANSWERED)
 _CONFLICT: Final = int(Status.CONFLICT)
 _UNCERTAIN: Final = int(Status.UNCERTAIN)
 _WANTS_WHOLE: Final = int(Status.WANTS_WHOLE)
-
-
-class Forwarder:
-    """The reply callback of a forwarded request. It sends the result unless the forwarding node already has it."""
-
-    def __init__(self, send: Callable[[int, PeerMessage], bool], member: int, number: int) -> None:
-        self._send = send
-        self.member = member
-        self.number = number
-        self.has_result = False
-
-    def __call__(self, result: Any) -> None:
-        if not self.has_result:
-            self._send(self.member, ForwardReply(self.number, result))
-
-    def send_early(self, write_id: int, result: PutResult) -> bool:
-        return self._send(self.member, EarlyResult(self.number, write_id, result))
 
 
 class ElementPut(ExtendedPut):

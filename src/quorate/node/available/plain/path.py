@@ -11,8 +11,10 @@ from quorate.base.limits import RECORD_BYTES_MAX
 from quorate.base.steps import run
 from quorate.dynamo.quorum.coordinator import refuse_growth
 from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.put_operation import NewRecord
 from quorate.dynamo.quorum.put_plan import PutPlan
+from quorate.dynamo.quorum.repeat_policy import RepeatPolicy
 from quorate.dynamo.store.new_versions import Coordinated
 from quorate.dynamo.store.records import Previous
 from quorate.dynamo.versions.record import Record, decode_record
@@ -23,11 +25,10 @@ from quorate.node.available.plain.put import are_out_of_reach, element_coordinat
 from quorate.node.available.plain.replacing import PlainPut, ReplacingPut, begin_second_round
 from quorate.node.available.plain.rewrites import as_changes, converted, hiding_older
 from quorate.node.available.retries import repeat_reads, repeats
-from quorate.node.common.buckets.live_buckets import LiveBuckets
-from quorate.node.common.buckets.lone_writes import LoneWrites
-from quorate.node.common.context import NodeContext
 from quorate.node.common.pages.incremental_writes import select
-from quorate.node.common.requests.path import Path, request_of
+from quorate.node.common.requests.admission import Admission, request_of
+from quorate.node.common.requests.forward import RepeatById
+from quorate.node.common.requests.path import Path
 from quorate.node.common.requests.rules import rules_for_put
 from quorate.values.elements.elements import has_names
 from quorate.values.pages.selections import LongSelection
@@ -40,14 +41,26 @@ _HIDING_LEVEL: Final = 10
 class PlainPath(Path):
     """Adds the detection of retries and `second_round`. Every put here is a `PlainPut`."""
 
-    def __init__(
-        self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, requeuer: Requeuer
-    ) -> None:
-        super().__init__(node, live_buckets, lone_writes, requeuer)
-        self._paged_puts = PagedPuts(node.storage)
+    def __init__(self, operations: Operations, admission: Admission, requeuer: Requeuer) -> None:
+        super().__init__(operations, admission)
+        self._requeuer: Final = requeuer
+        self._paged_puts: Final = PagedPuts(self.node.storage)
 
-    def _has_caught_up(self, put: Put) -> bool:
-        return cast(PlainPut, put).has_caught_up
+    def _admit(self, put: Put, refusal: Failure | None) -> bool:
+        return self.admission.admit(put, refusal, cast(PlainPut, put).has_caught_up)
+
+    def _is_good_coordinator(self, put: Put) -> bool:
+        return super()._is_good_coordinator(put) or (request_of(put).is_requeue and self._may_store(put))
+
+    def _forward_put(self, put: Put) -> None:
+        request = request_of(put)
+        if request.is_requeue and not put.is_forwarded:
+            run(self._requeuer.put(put.key, request), put.reply)
+        else:
+            super()._forward_put(put)
+
+    def _repeat_policy(self, put: Put) -> RepeatPolicy:
+        return RepeatById(put, request_of(put))
 
     def coordinate_put(self, put: Put) -> None:
         plain, request, node = cast(PlainPut, put), request_of(put), self.node

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import ClassVar, Final
 
 from quorate.base.errors import StorageError
-from quorate.base.failure import Failure
+from quorate.base.failure import WITHOUT_CONFLICTS, Failure
 from quorate.base.limits import CATCH_UP_PAUSE_MS
 from quorate.dynamo.quorum.messages import Conflict, WriteReply
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
@@ -26,8 +26,6 @@ from quorate.node.common.context import NodeContext
 from quorate.replica.pages.messages import PagesPush
 from quorate.values.crdt.removals import NEEDS_REPLICA, needs_replica
 from quorate.values.requests import PutRequest
-
-WITHOUT_CONFLICTS: Final = "the bucket has just changed to conflicts=none"
 
 _OK: Final = int(Status.OK)
 _CONFLICT: Final = int(Status.CONFLICT)

@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.errors import PeerError
-from quorate.base.failure import Failure
+from quorate.base.failure import WITHOUT_CONFLICTS, Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.quorum.coordinator import HELD_BACK
 from quorate.dynamo.quorum.jobs import Put
@@ -20,7 +20,7 @@ from quorate.dynamo.quorum.messages import Conflict
 from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record, record_of_peer
-from quorate.node.available.plain.put import WITHOUT_CONFLICTS, ExtendedPut
+from quorate.node.available.plain.put import ExtendedPut
 from quorate.node.available.witnesses import Witnesses
 from quorate.node.common.buckets.live_buckets import RETIRED
 from quorate.node.common.context import NodeContext

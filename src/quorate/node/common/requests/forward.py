@@ -1,43 +1,54 @@
-"""Forwards a put to a replica, with retries. They are safe because coordinators recognise the put's operation id."""
+"""What a full node adds to forwarding: repeats of puts that have an operation id, and early results."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from msgspec.structs import replace
 
-from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.messages import ForwardReply
+from quorate.dynamo.quorum.repeat_policy import RepeatPolicy
+from quorate.dynamo.requests import PutResult
 from quorate.net.messages import PeerMessage
-from quorate.node.common.context import NodeContext
-from quorate.values.requests import FIRST_ATTEMPT, ForwardPut
+from quorate.values.crdt.messages import EarlyResult
+from quorate.values.requests import FIRST_ATTEMPT, ForwardPut, PutRequest
 
 
-class RetryingForward(ForwardOperation):
-    """Forwards a put to a replica. If that replica is slow and the put has an operation id, tries the next replica, and
-    finally coordinates the put on this node."""
+class RepeatById(RepeatPolicy):
+    """Repeats a put that has an operation id, by which coordinators recognise it: at the next replica, and finally on
+    this node."""
 
-    def __init__(self, node: NodeContext, put: Put, replicas: list[int]) -> None:
-        super().__init__(node.parts, put, replicas, put.bucket.strict or put.request.strict)
-        self.node = node
-        if put.bucket.every_region:
-            self.patience_ms = node.peers.patience_ms(put.placement.all_replicas)
+    def __init__(self, put: Put, request: PutRequest) -> None:
+        super().__init__(True)
+        self.is_repeatable = request.operation != 0
+        self.may_take_over = self.is_repeatable and not (put.bucket.strict or request.strict)
 
-    def _message(self, remaining_ms: int) -> PeerMessage:
-        return ForwardPut(self.id, remaining_ms, self.version, self.request)
+    def message(self, number: int, remaining_ms: int, ring_version: int, request: Any) -> PeerMessage:
+        return ForwardPut(number, remaining_ms, ring_version, request)
 
-    def _note_attempt(self) -> None:
-        self.may_have_arrived, request = True, self.request
+    def as_repeat(self, request: Any) -> Any:
         age_ms = request.age_ms if request.repeated and request.age_ms != FIRST_ATTEMPT else 0
-        self.request = replace(request, repeated=True, age_ms=age_ms)
+        return replace(request, repeated=True, age_ms=age_ms)
 
-    def _may_be_repeated(self) -> bool:
-        return super()._may_be_repeated() or self.request.operation != 0
+    def to_restart(self, request: Any, left_ms: int, waited_ms: int) -> Any:
+        age_ms = request.age_ms
+        return replace(request, timeout_ms=left_ms, age_ms=age_ms + waited_ms if age_ms >= 0 else age_ms)
 
-    def _may_take_over(self) -> bool:
-        return self.request.operation != 0 and not self.asks_suspects
 
-    def _request_to_restart(self, left_ms: int) -> Any:
-        age_ms = self.request.age_ms
-        waited_ms = self.job.timeout_ms - left_ms if age_ms >= 0 else 0
-        return replace(self.request, timeout_ms=left_ms, age_ms=age_ms + waited_ms)
+class Forwarder:
+    """The reply callback of a forwarded request. It sends the result unless the forwarding node already has it."""
+
+    def __init__(self, send: Callable[[int, PeerMessage], bool], member: int, number: int) -> None:
+        self._send = send
+        self.member = member
+        self.number = number
+        self.has_result = False
+
+    def __call__(self, result: Any) -> None:
+        if not self.has_result:
+            self._send(self.member, ForwardReply(self.number, result))
+
+    def send_early(self, write_id: int, result: PutResult) -> bool:
+        return self._send(self.member, EarlyResult(self.number, write_id, result))

@@ -17,11 +17,11 @@ from quorate.base.ports import Clock
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.actor import EPOCH_MASK
 from quorate.dynamo.versions.record import Actor, Record
-from quorate.node.available.merging.put import Forwarder
 from quorate.node.common.buckets.live_buckets import LiveBuckets
 from quorate.node.common.context import NodeContext
 from quorate.node.common.pages.incremental_writes import PRECOMPUTATIONS_MAX, precompute
 from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.requests.forward import Forwarder
 from quorate.node.consistent.groups.commits import (
     NEEDS_INTENTS,
     apply_all,

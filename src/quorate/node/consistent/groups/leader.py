@@ -22,9 +22,9 @@ from typing import Final
 
 from quorate.base.limits import MIB
 from quorate.dynamo.quorum.messages import ForwardReply
-from quorate.node.available.merging.put import Forwarder
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.requests.forward import Forwarder
 from quorate.replica.pages.messages import PagesPush
 from quorate.replica.registers.messages import REPLIES_MAX, Accept, Accepted, Entry, Prepare, Promise
 from quorate.replica.registers.tail import Tail, is_same_term, numbered

@@ -14,35 +14,66 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final, Protocol
 
-from quorate.base.failure import Code, Failure
-from quorate.base.keyspace import split_storage_key
-from quorate.dynamo.quorum.forward import ForwardOperation
+from quorate.base.failure import WITHOUT_CONFLICTS, Failure
+from quorate.dynamo.quorum.forward import ForwardOperation, reachable
+from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get, Put
 from quorate.dynamo.quorum.jobs import Job as Request
-from quorate.dynamo.requests import GetReply, GetRequest, PutReply
-from quorate.dynamo.ring.view import Placement
-from quorate.node.available.leases.service import Leases
-from quorate.node.common.buckets.live_buckets import LiveBuckets
-from quorate.node.common.buckets.lone_writes import LoneWrites
-from quorate.node.common.context import NodeContext
+from quorate.dynamo.quorum.operations import Operations
+from quorate.dynamo.requests import PutReply, PutResult
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.interface.store import ExpiryRequest, ExpiryResult
 from quorate.node.common.parts.key_queues import WaitingRequest
-from quorate.node.common.requests.path import request_of
+from quorate.node.common.requests.admission import Admission, request_of
+from quorate.node.common.requests.path import Path
 from quorate.node.consistent.groups.executor import Job, lacking_majority
-from quorate.node.consistent.groups.follower import UNCONFIRMED_GET, UNCONFIRMED_PUT
+from quorate.node.consistent.groups.get import RegisterGet
+from quorate.node.consistent.groups.repeat_policies import GetRepeats, WriteRepeats
 from quorate.node.consistent.groups.service import Groups
-from quorate.node.consistent.path import ConsensusPath, RegisterForward
+from quorate.node.consistent.lock_table import LockTable
+from quorate.values.elements.changes import ALWAYS, ASSIGN, GET_AND_EXPIRE, IF_PRESENT, Change
+from quorate.values.elements.elements import EXPIRY
+from quorate.values.registers.completions import Deliveries
 from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import is_ordinary
 
 
-class GroupPath(ConsensusPath):
-    def __init__(self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, leases: Leases) -> None:
-        super().__init__(node, live_buckets, lone_writes, leases)
+class KeyLocks(Protocol):
+    """The locks of commands such as RENAME. Such a command may have begun while its bucket was always writable."""
+
+    def following_up(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply: ...
+
+    def admit(self, put: Put, request: PutRequest) -> bool: ...
+
+
+class GroupPath(Path):
+    """Queues each key's requests at the leader of its group."""
+
+    def __init__(self, operations: Operations, admission: Admission, locks: KeyLocks) -> None:
+        super().__init__(operations, admission)
+        self._locks: Final = locks
+        self._ask_leader: Callable[[Get], None] = self._read_at_leader  # Bound once, to save an allocation per get.
+        self.lock_table: Final = LockTable(self.node)
+        self.deliveries: Final = Deliveries(self.ports.number)
         self.groups: Final = Groups(self.node, self.live_buckets, self.lock_table)
 
-    def _start(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
-        self.groups.serve(Job(key, requests, done))
+    def serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
+        """Propose the key's waiting requests together, except those that must wait for a transaction's lock."""
+        others: list[WaitingRequest] = []
+        for one in requests:
+            if type(one.request) is PutRequest and one.request.origin_node is not None:
+                # The sender prepared this pop while the bucket was still always writable
+                # . It now has `conflicts=none`, so refuse the pop.
+                one.answer(self.load.put_failed(Failure("unavailable", WITHOUT_CONFLICTS)))
+            else:
+                others.append(one)
+        admitted = self.lock_table.admit(key, others)
+        if admitted:
+            self.groups.serve(Job(key, admitted, done))
+        else:
+            done(key)
 
     def _targets(self, request: Request) -> tuple[list[int], bool]:
         """The voters to ask, and whether this node takes over if the first one fails."""
@@ -59,29 +90,32 @@ class GroupPath(ConsensusPath):
 
     # --- gets ---
 
+    def get(self, get: Get) -> None:
+        get.r = max(get.r, get.bucket.r)  # Always ask a majority: fewer replicas could miss the last write.
+        super().get(get)
+
+    def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
+        return RegisterGet(self.node, self._ask_leader, bucket, placement, key, r, timeout_ms)
+
     def _coordinate_get(self, get: Get) -> None:
         if (
             get.is_forwarded
             or get.placement.sides
             or self.node.storage.tails.has_key(get.key)
+            or get.key in self.node.queues.waiting
             or get.request.r == get.bucket.n
         ):
             self._read_at_leader(get)
         else:
-            super()._coordinate_get(get)
+            self.new_get(get.bucket, get.placement, get.key, get.r, get.timeout_ms).start(get.reply)
 
     def _forward_get(self, get: Get) -> None:
         targets, may_lead = self._targets(get)
         if self._is_for_others(get):
             get.reply(self._cannot_serve(get))
         else:
-            _GetForward(self, get, targets, may_lead).start(self._get_as_fallback, self.restart_get)
-
-    def read_at_proposer(self, key: bytes, timeout_ms: int, is_forwarded: bool, reply: GetReply) -> None:
-        _, name, own_key = split_storage_key(key)
-        get = Get(self.view.bucket(name), GetRequest(name, own_key), reply)
-        get.timeout_ms = max(1, timeout_ms)
-        self._read_at_leader(get)
+            forward = ForwardOperation(self.parts, get, reachable(self.peers, targets, False), GetRepeats(may_lead))
+            forward.start(self._get_as_fallback, self.restart_get)
 
     def _read_at_leader(self, get: Get) -> None:
         if self.groups.leads(get.placement, get.key, get.is_forwarded):
@@ -113,6 +147,19 @@ class GroupPath(ConsensusPath):
 
     # --- writes ---
 
+    def _admit(self, put: Put, refusal: Failure | None) -> bool:
+        if not self.admission.admit(put, refusal, False):
+            return False
+        request = request_of(put)
+        if not put.is_forwarded and request.changes:
+            put.reply = self._locks.following_up(request, put.timeout_ms, put.reply)
+        return True
+
+    def coordinate_put(self, put: Put) -> None:
+        request = request_of(put)
+        if not request.changes or self._locks.admit(put, request):
+            self.node.queues.do(put.key, request, put.w, put.timeout_ms, put.reply)
+
     def _is_good_coordinator(self, put: Put) -> bool:
         return not self._is_read_only_for(put) and self.groups.leads(put.placement, put.key, put.is_forwarded)
 
@@ -124,8 +171,19 @@ class GroupPath(ConsensusPath):
         delivery = request_of(put).delivery
         is_relayed = delivery is not None and (put.is_forwarded or delivery.member != self.ports.number)
         self._number(put)
-        forward = _PutForward(self, put, *self._targets(put), is_relayed)
+        targets, may_lead = self._targets(put)
+        policy = WriteRepeats(self.view, self.groups, put, request_of(put), may_lead, is_relayed)
+        forward = ForwardOperation(self.parts, put, targets, policy)
         forward.start(self._put_as_fallback, self._relay_again if is_relayed else self.restart_put)
+
+    def _number(self, put: Put) -> None:
+        """Number a write, so that the register recognises a repeat (`completions`). Transaction steps need no
+        number."""
+        node, request = self.node, request_of(put)
+        if not request.operation and request.delivery is None and is_ordinary(request.step):
+            put.request, put.reply = self.deliveries.open(
+                request, put.reply, node.storage.epochs.born, node.view.version
+            )
 
     def _relay_again(self, request: PutRequest, reply: PutReply) -> None:
         self.node.put(request, reply, request.timeout_ms)
@@ -139,62 +197,25 @@ class GroupPath(ConsensusPath):
             self.refuse(put, self._unreachable(put.placement))
 
 
-def _is_leaders_fault(failure: Failure) -> bool:
-    return failure.kind == "unavailable" and failure.code is not Code.BUCKET_REPLACED
+def change_register_expiry(
+    put: Callable[[PutRequest, PutReply], None],
+    request: ExpiryRequest,
+    timeout_ms: int,
+    reply: Callable[[ExpiryResult | Failure], None],
+) -> None:
+    """Change the TTL of a `conflicts=none` key by an ordinary write."""
 
+    def on_changed(result: PutResult | Failure) -> None:
+        if isinstance(result, Failure):
+            reply(result)
+            return
+        before = result.before
+        assert before is not None, "a TTL change returns the previous value"
+        reply(ExpiryResult(before.siblings, before.collection, result.done))
 
-class _PutForward(RegisterForward):
-    def __init__(self, path: GroupPath, put: Put, targets: list[int], may_lead: bool, is_relayed: bool) -> None:
-        super().__init__(path.node, path.leases, put)
-        self._is_numbered = self._is_numbered and not is_relayed
-        self.candidates, self._may_lead = targets, may_lead
-        self._groups = path.groups
-        self._leads_for_sender = may_lead and is_relayed
-        """True if this node takes over from a silent leader, and leaves it to the sender to repeat the write."""
-
-    def _on_failure(self, failure: Failure) -> None:
-        if failure is UNCONFIRMED_PUT:
-            self._note_attempt()
-            self._restart()
-        elif self._may_lead and _is_leaders_fault(failure):
-            self._give_up()
-        else:
-            super()._on_failure(failure)
-
-    def _may_take_over(self) -> bool:
-        return self._may_lead and self._may_be_repeated()
-
-    def _should_take_over(self, is_last_third: bool) -> bool:
-        return (self._leads_for_sender or self._may_take_over()) and (is_last_third or self._has_target_stopped())
-
-    def _may_retry(self) -> bool:
-        return self._leads_for_sender or super()._may_retry()
-
-    def _give_up(self) -> None:
-        if self._leads_for_sender and self.may_have_arrived:
-            self._groups.take_over(self.job.placement)
-        super()._give_up()
-
-
-class _GetForward(ForwardOperation):
-    def __init__(self, path: GroupPath, get: Get, targets: list[int], may_lead: bool) -> None:
-        super().__init__(path.parts, get, targets, False)
-        self._may_lead = may_lead
-
-    def _on_failure(self, failure: Failure) -> None:
-        if failure is UNCONFIRMED_GET:
-            self._restart()
-        elif self._may_lead and _is_leaders_fault(failure):
-            self._give_up()
-        else:
-            super()._on_failure(failure)
-
-    def _may_take_over(self) -> bool:
-        return self._may_lead
-
-    def _should_take_over(self, is_last_third: bool) -> bool:
-        detector = self.parts.peers.detector
-        return self._may_lead and (is_last_third or self.target in detector.silent or self.target in detector.suspects)
-
-    def _reply_to_repeat(self) -> Callable[[Any], None]:
-        return self.reply  # An earlier attempt at a get leaves nothing unknown.
+    # GETEX must return the value even when retried. Only a conditional write stores the value for its retries.
+    action, condition = (GET_AND_EXPIRE, IF_PRESENT) if request.strings_only else (ASSIGN, ALWAYS)
+    changes = (Change(action, EXPIRY, request.expiry_ms, request.conditions),)
+    put(
+        PutRequest(request.bucket, request.key, timeout_ms=timeout_ms, changes=changes, condition=condition), on_changed
+    )

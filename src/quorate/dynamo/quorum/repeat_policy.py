@@ -1,0 +1,67 @@
+"""Decides whether a forwarded request may be sent again, if its target may already have served it (`forward`)."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from quorate.base.failure import Failure
+from quorate.dynamo.load import Load
+from quorate.dynamo.quorum.messages import ForwardGet, ForwardPlainPut
+from quorate.dynamo.requests import GetResult, PutResult
+from quorate.net.messages import PeerMessage
+
+USUAL: Final = 0
+"""Handle the failure by its kind, as for any request."""
+REPEAT: Final = 1
+"""Send the request to the next target, although this one may have served it."""
+RESTART: Final = 2
+"""Route the request again from the beginning, although this target may have served it."""
+GIVE_UP: Final = 3
+"""Try no other target. Serve the request on this node if that is safe."""
+
+
+class RepeatPolicy:
+    """The paper's policy: a get may be repeated, and a put may not."""
+
+    def __init__(self, is_put: bool) -> None:
+        self._is_put: Final = is_put
+        self.result_kind: object = PutResult if is_put else GetResult
+        self.is_repeatable = not is_put
+        self.may_take_over = False
+        """True if this node may coordinate the request itself, even though a target may already be coordinating it."""
+        self.target_may_wait = False
+        """True if the target may delay its answer on purpose, so that a late answer is no sign of a failure."""
+
+    def message(self, number: int, remaining_ms: int, ring_version: int, request: Any) -> PeerMessage:
+        if self._is_put:
+            return ForwardPlainPut(number, remaining_ms, ring_version, request)
+        return ForwardGet(number, remaining_ms, ring_version, request)
+
+    def as_repeat(self, request: Any) -> Any:
+        """The request for the next attempt, after one that may have been served."""
+        return request
+
+    def to_restart(self, request: Any, left_ms: int, waited_ms: int) -> Any:
+        """The request to route again from the beginning."""
+        return replace(request, timeout_ms=left_ms)
+
+    def step_after(self, failure: Failure) -> int:
+        """The next step after a target has reported `failure`: USUAL, REPEAT, RESTART or GIVE_UP."""
+        return USUAL
+
+    def may_retry(self, load: Load, has_target_stopped: bool) -> bool:
+        """True if a late target may be passed over. That uses the retry budget, which limits the extra load."""
+        return load.retries.take()
+
+    def stops_waiting(self, is_last_third: bool, has_target_stopped: bool) -> bool:
+        """True if this node should take over from a late target. The time limit's last third is reserved for that."""
+        return is_last_third and self.may_take_over
+
+    def abandon(self, target: int, request: Any) -> bool:
+        """Abandon a target that has stopped, if the outcome can be learned without it. Returns False otherwise."""
+        return False
+
+    def on_unanswered(self) -> None:
+        """Called when forwarding ends without a result, although a target may have served the request."""

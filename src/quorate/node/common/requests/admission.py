@@ -1,0 +1,91 @@
+"""The checks that every write passes before its path coordinates or forwards it.
+
+A bucket is either *always writable*, as in the Dynamo paper, or has `conflicts=none`: its writes go through consensus,
+and its keys are called *registers*. An operator can convert a bucket while requests are in flight.
+"""
+
+from __future__ import annotations
+
+from typing import Final, cast
+
+from quorate.base.failure import WITH_CONFLICTS, Failure
+from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.ring.buckets import needs_serialised
+from quorate.node.common.buckets.live_buckets import LiveBuckets
+from quorate.node.common.buckets.lone_writes import LoneWrites
+from quorate.node.common.context import NodeContext
+from quorate.values.elements.changes import IF_KEY_PRESENT
+from quorate.values.elements.elements import EXPIRY
+from quorate.values.requests import PutRequest
+
+
+def request_of(put: Put) -> PutRequest:
+    """The request of `put`. The cast is safe, because a full node creates only `PutRequest`s."""
+    return cast(PutRequest, put.request)
+
+
+def is_for_register(request: PutRequest) -> bool:
+    """True if `request` was made for a `conflicts=none` bucket, which may have become always writable since."""
+    if request.delivery is not None or request.step is not None:
+        return True
+    # A TTL change made for an always-writable bucket always has `IF_KEY_PRESENT`. One without it was made for a
+    # register.
+    changes = request.changes
+    return len(changes) == 1 and changes[0].name == EXPIRY and not changes[0].conditions & IF_KEY_PRESENT
+
+
+class Admission:
+    """Refuses or delays writes, and sets the quorum and the time limit of the others."""
+
+    def __init__(self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites) -> None:
+        self.node: Final = node
+        self.live_buckets: Final = live_buckets
+        self._lone_writes: Final = lone_writes
+
+    def admit(self, put: Put, refusal: Failure | None, has_caught_up: bool) -> bool:
+        """Return True if `put` proceeds now. Otherwise it has its reply, or will be routed again later.
+
+        `refusal` is the result of the coordinator's own checks. The wrong kind of bucket takes precedence over it.
+        """
+        node, request, bucket = self.node, request_of(put), put.bucket
+        if node.view.serves and not bucket.serialised:
+            refusal = _refusal_of_kind(put, request) or refusal
+        if refusal is not None:
+            self._refuse(put, refusal)
+            return False
+        if (node.write_holds.until_ms or bucket.read_only) and self._is_held_up(put, request):
+            return False
+        if bucket.converting:
+            put.w = max(put.w, bucket.w)
+        changes = request.changes
+        if changes:
+            put.size_bytes = sum([len(change.value) for change in changes if isinstance(change.value, bytes)])
+        put.timeout_ms = put.timeout_ms or node.put_limit_ms(request, put.size_bytes, len(changes))
+        if put.w == 1 and node.view.other_numbers and not bucket.serialised:
+            return not self._lone_writes.delays(request, put.reply, put.is_forwarded, has_caught_up, put.timeout_ms)
+        return True
+
+    def _is_held_up(self, put: Put, request: PutRequest) -> bool:
+        """Delay or refuse `put` during a restore, while the disk lags, or in a read-only bucket. True if it did so."""
+        holds, refusal = self.node.write_holds, None
+        if holds.until_ms:
+            if not put.is_forwarded and holds.delays(self.node.put, request, put.reply):
+                return True
+            refusal = holds.refusal(request.bucket)
+        if put.bucket.read_only:
+            refusal = refusal or self.live_buckets.read_only_refusal(request.bucket, request)
+        if refusal is not None:
+            self._refuse(put, refusal)
+        return refusal is not None
+
+    def _refuse(self, put: Put, failure: Failure) -> None:
+        put.reply(self.node.load.put_failed(failure))
+
+
+def _refusal_of_kind(put: Put, request: PutRequest) -> Failure | None:
+    """The failure for a write that needs `conflicts=none` but has reached an always-writable bucket; else None."""
+    if request.condition and not put.is_forwarded:
+        return Failure("caller", needs_serialised(request.bucket))
+    if request.condition or is_for_register(request):
+        return Failure("unavailable", WITH_CONFLICTS)
+    return None

@@ -1,0 +1,94 @@
+"""A get of a `conflicts=none` key, which needs no leader if a majority stores the same decided value."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from quorate.base.keyspace import key_hash, split_storage_key
+from quorate.dynamo.quorum.get_operation import GetOperation
+from quorate.dynamo.quorum.get_tally import DONE
+from quorate.dynamo.quorum.jobs import Get
+from quorate.dynamo.quorum.messages import ReadReply
+from quorate.dynamo.requests import GetRequest
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.versions.record import Record
+from quorate.node.common.context import NodeContext
+from quorate.values.expiry.key_epochs import holds_values
+from quorate.values.plain.results import got
+from quorate.values.registers.registers import is_being_written
+
+
+class RegisterGet(GetOperation):
+    """Replies if a majority agrees on a decided value, and otherwise hands the get to the leader."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        read_at_leader: Callable[[Get], None],
+        bucket: BucketView,
+        placement: Placement,
+        key: bytes,
+        r: int,
+        timeout_ms: int,
+    ) -> None:
+        super().__init__(node.parts, node.coordinator.restart_get, bucket, placement, key, r, timeout_ms)
+        self.node = node
+        self._read_at_leader = read_at_leader
+
+    def _is_usable(self, member: int, message: ReadReply) -> bool:
+        pages = self.node.storage.pages
+        return super()._is_usable(member, message) and not pages.defers(member, message, 0.0, self.key, message.body)
+
+    def _on_own_record(self, own: int, digest: int, body: bytes) -> int:
+        storage = self.node.storage
+        if (
+            self.key in storage.registers.syncing
+            or storage.registers.doubts(self.key)
+            or storage.tails.has_key(self.key)
+        ):
+            return self.tally.on_failed(own)
+        return self.tally.on_answer(own, digest, body)
+
+    def _on_slow(self, waited_ms: float, hedge_ms: float, retry_ms: float) -> None:
+        """Hand the get to the leader if one replica has failed to answer and the remaining ones are late."""
+        lacks_vote = len(self.tally.answers) + len(self.tally.awaited) < len(self.placement.read_replicas)
+        silent = self.node.peers.detector.silent
+        are_late = waited_ms >= retry_ms or all(member in silent for member in self.tally.awaited)
+        if lacks_vote and are_late and not self.answered and not self.tally.unasked:
+            self._ask_leader()
+        else:
+            super()._on_slow(waited_ms, hedge_ms, retry_ms)
+
+    def _fetch(self) -> None:
+        self._ask_leader()
+
+    def _fail(self) -> None:
+        if self._remaining_ms() >= 1:
+            self._ask_leader()
+        else:
+            super()._fail()
+
+    def _finish(self) -> int:
+        if len(self.tally.digests) > 1 and self.tally.behind(next(iter(self.tally.answers.values()))):
+            return self._ask_leader()
+        return super()._finish()
+
+    def _conclude(self, record: Record | None) -> int:
+        if is_being_written(self.merged):
+            return self._ask_leader()  # The leader finds out whether the key's open transaction has committed.
+        if record is not None and len(record.siblings) > 1:
+            record = self.node.storage.values.resolved(record)
+        # Omit `Context.shown`, because clients compare these contexts for equality.
+        result = got(record, key_hash(self.key), self.node.ports.clock.wall_ms(), False)
+        if not result.siblings and result.collection is None and record is not None and holds_values(record):
+            return self._ask_leader()  # Expiry is a write, so the leader must make it.
+        return self._answer(result)
+
+    def _ask_leader(self) -> int:
+        left_ms = int(self._remaining_ms())
+        self._abandon()
+        _, name, own_key = split_storage_key(self.key)
+        get = Get(self.node.view.bucket(name), GetRequest(name, own_key), self.reply)
+        get.timeout_ms = max(1, left_ms)
+        self._read_at_leader(get)
+        return DONE

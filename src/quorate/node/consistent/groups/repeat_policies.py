@@ -1,0 +1,98 @@
+"""Decides what a node does if a group's leader fails a forwarded request, or does not answer it.
+
+`may_lead` is True on a voter that can take over. Such a voter asks only the leader, and other nodes ask each voter.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from quorate.base.failure import Code, Failure
+from quorate.dynamo.load import Load
+from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.repeat_policy import GIVE_UP, REPEAT, RESTART, USUAL, RepeatPolicy
+from quorate.dynamo.ring.view import ClusterView
+from quorate.node.common.requests.forward import RepeatById
+from quorate.node.consistent.groups.follower import UNCONFIRMED_GET, UNCONFIRMED_PUT
+from quorate.node.consistent.groups.service import Groups
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import RESERVE, is_repeatable
+
+
+def _is_leaders_fault(failure: Failure) -> bool:
+    return failure.kind == "unavailable" and failure.code is not Code.BUCKET_REPLACED
+
+
+class GetRepeats(RepeatPolicy):
+    """A get is always safe to repeat."""
+
+    def __init__(self, may_lead: bool) -> None:
+        super().__init__(False)
+        self.may_take_over = may_lead
+
+    def step_after(self, failure: Failure) -> int:
+        if failure is UNCONFIRMED_GET:
+            return RESTART
+        return GIVE_UP if self.may_take_over and _is_leaders_fault(failure) else USUAL
+
+    def stops_waiting(self, is_last_third: bool, has_target_stopped: bool) -> bool:
+        return self.may_take_over and (is_last_third or has_target_stopped)
+
+
+class WriteRepeats(RepeatById):
+    """A write with a number (`completions`) is safe to repeat, but only for the node that numbered it."""
+
+    def __init__(
+        self, view: ClusterView, groups: Groups, put: Put, request: PutRequest, may_lead: bool, is_relayed: bool
+    ) -> None:
+        super().__init__(put, request)
+        self._view, self._groups, self._placement, self._may_lead = view, groups, put.placement, may_lead
+        step = request.step
+        # Never resend a transaction's commit. Another transaction could block the second attempt, which would then not
+        # learn that the first had succeeded.
+        self._is_numbered = request.delivery is not None and is_repeatable(step) and not is_relayed
+        self._leads_for_sender = may_lead and is_relayed
+        """True if this node takes over from a silent leader, and leaves it to the sender to repeat the write."""
+        self.is_repeatable = self.is_repeatable or self._is_numbered
+        self.may_take_over = may_lead and self.is_repeatable
+        # A transaction's lock request may wait in the leader's queue. That must not mark the leader as slow, or the
+        # unlock would be sent to another replica.
+        self.target_may_wait = step is not None and step.action == RESERVE
+
+    def as_repeat(self, request: Any) -> Any:
+        delivery = request.delivery
+        if delivery is None:
+            return super().as_repeat(request)
+        return replace(request, delivery=replace(delivery, attempt=delivery.attempt + 1))
+
+    def to_restart(self, request: Any, left_ms: int, waited_ms: int) -> Any:
+        request = super().to_restart(request, left_ms, waited_ms)
+        is_unsent = request.delivery is not None and not request.delivery.attempt
+        if is_unsent and not self._view.bucket(request.bucket).serialised:
+            return replace(request, delivery=None)
+        return request
+
+    def step_after(self, failure: Failure) -> int:
+        if failure is UNCONFIRMED_PUT:
+            return RESTART
+        if self._may_lead and _is_leaders_fault(failure):
+            return GIVE_UP
+        # A target that reports "unknown" may be stopping, or cut off from the other replicas.
+        return REPEAT if self._is_numbered and failure.kind == "unknown" else USUAL
+
+    def may_retry(self, load: Load, has_target_stopped: bool) -> bool:
+        """The retry budget protects slow replicas from extra load, so it does not apply if the target has stopped."""
+        if self._leads_for_sender or (self._is_numbered and has_target_stopped):
+            return True
+        if self._is_numbered and self._placement.spans_regions:
+            return False  # Across regions, the leader may just be slow. A second one would compete with it.
+        return super().may_retry(load, has_target_stopped)
+
+    def stops_waiting(self, is_last_third: bool, has_target_stopped: bool) -> bool:
+        return (self._leads_for_sender or self.may_take_over) and (is_last_third or has_target_stopped)
+
+    def on_unanswered(self) -> None:
+        if self._leads_for_sender:
+            self._groups.take_over(self._placement)
