@@ -247,9 +247,6 @@ class FakeTransactions:
     def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
         return request, lambda: None
 
-    def attend(self, request: PutRequest, reply: Any, has_left: Any) -> tuple[PutRequest, Any]:
-        return request, reply
-
     def bucket_epoch(self, bucket: bytes) -> int:
         return 0
 
@@ -443,6 +440,9 @@ class FakeStore:
 
     def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
         return HistoryBounds(GRACE_DEFAULT_MS, CLOCK_SKEW_MAX_MS, True)
+
+    def attend(self, request: PutRequest, reply: Any, has_left: Any) -> tuple[PutRequest, Any]:
+        return request, reply
 
     def transactions(self) -> FakeTransactions:
         return FakeTransactions(self)

@@ -25,10 +25,6 @@ class SourceFile(NamedTuple):
 
         Layers of the sibling package have its name in front: `quorate_testing.sim`."""
         parts = Path(self.path).parts
-        if parts[2:4] == ("compat", "startup"):  # The one part of `compat` that does IO.
-            return "server"
-        if parts[2:4] == ("compat", "per_key"):
-            return "node"
         layer = parts[2] if len(parts) > 3 else Path(self.path).stem
         return f"{TESTING}.{layer}" if parts[1] == TESTING else layer
 

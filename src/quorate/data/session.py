@@ -316,7 +316,7 @@ class Session:
     def _take(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None:
         """Send the put of a pop or GETDEL, which the store abandons if the client gives up."""
         if not self.is_register((request.bucket, request.key)):
-            request, reply = self.store.transactions().attend(request, reply, self.has_left)
+            request, reply = self.store.attend(request, reply, self.has_left)
         self.store.put(request, reply)
 
     async def change_expiry(self, request: ExpiryRequest) -> ExpiryResult:

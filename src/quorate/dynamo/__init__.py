@@ -19,6 +19,4 @@ From the bottom up, each importing only earlier ones: `write_flags`, `ring`, `ve
 This package imports only `base`, `storage` and `net`. The separate package `quorate.node` subclasses it to add what the
 paper lacks, such as collections and regions. Stored formats, messages and placements here carry a few fields for those
 features.
-
-Pure modules: `requests`, `write_flags`.
 """

@@ -18,7 +18,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.ranges import Bucket, Count, Key, Small, WaitMs
-from quorate.dynamo.requests import Collection, GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import Collection, GetRequest, GetResult, PutReply, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.record import Sibling
@@ -228,6 +228,9 @@ class KeyStore(Protocol):
     def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> MovedCopy | Failure | None:
         """Prepare to move `source` to `target`, as in RENAME. Returns a `MovedCopy` if other regions must store the
         target before the source is removed, a `Failure` if such a region is unreachable, and otherwise None."""
+
+    def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
+        """Wrap a pop or GETDEL and its reply callback, so that it removes nothing once its client has disconnected."""
 
     def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
         """How far a read of this key can be trusted to show whether a retried write has already taken effect."""

@@ -6,6 +6,4 @@ runs all this over TCP.
 
 This folder defines no concrete message: each subject does so in its own `messages.py`. Invalid input from a peer raises
 `PeerError`, which closes that connection and has no other effect. Every buffer is bounded.
-
-Pure modules: `address`, `age`, `checks`, `codec`, `compression`, `framing`, `handshake`, `messages`.
 """

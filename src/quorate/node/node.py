@@ -145,6 +145,7 @@ class Node:
         self.begin_move = partial(begin_move, self.coordinator)
         self.get: Callable[[GetRequest, GetReply], None] = self.coordinator.get
         self.put: Callable[[PutRequest, PutReply], None] = self.coordinator.put
+        self.attend = self.coordinator.leases.origin_nodes.attend
         self.change_expiry = self.coordinator.change_expiry
         self._register_handlers()
 
@@ -458,9 +459,7 @@ class Node:
     def _make_transactions(self) -> None:
         self.backup_pause = BackupPause(self.ports, self.storage)
         node, consensus = self.coordinator, self.coordinator.group_path
-        self._committer = Committer(
-            node, self.groups, consensus.deliveries, node.leases.origin_nodes, self.backup_pause
-        )
+        self._committer = Committer(node, self.groups, consensus.deliveries, self.backup_pause)
         self.recovery = Recovery(node, consensus.lock_table, self.backup_pause)
         self.snapshots = SnapshotService(self.coordinator, self.backup_pause)
         self.ring_service.conversion.finish_transactions = self.recovery.finish

@@ -5,6 +5,4 @@ which `dynamo.health` drives. `gossip` is the protocol that spreads members' sta
 sends one question to several members.
 
 A node's opinion of a peer is local and temporary. It decides which replicas and fallbacks are asked, never membership.
-
-Pure modules: `failure_detector`, `gossip`, `messages`, `silence`.
 """

@@ -4,6 +4,4 @@ A put is acknowledged only when W nodes have stored it, and a get answers only f
 found". Every request ends exactly once, as done, not done or unknown.
 
 Under load, many requests share one message (`batch`). That changes only their cost.
-
-Pure modules: `get_tally`, `messages`, `put_tally`.
 """

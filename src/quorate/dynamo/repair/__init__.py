@@ -5,6 +5,4 @@ answers. `dynamo.store.bootstrap` keeps a replica out of reads until exchanges h
 Buckets with the same replicas form a *scheme* (`dynamo.ring.schemes`), here often called `n`, and share their trees.
 
 Invariant: repair only merges whole records and creates no versions, so it cannot bring back an overwritten value.
-
-Pure modules: `messages`, `reconcile`.
 """

@@ -5,6 +5,4 @@ every write. `hints` stores each `hint`. `bootstrap` keeps an incomplete store o
 
 Invariant: a hint may be the only copy of a write, so it never expires. It is removed only after the intended replica,
 or every other replica of the key, has durably acknowledged it, and only if it has not changed since it was sent.
-
-Pure modules: `hint`, `merkle`.
 """

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from quorate.base.failure import Failure
-from quorate.dynamo.requests import GetResult, Outcomes, PutReply, PutResult
+from quorate.dynamo.requests import GetResult, Outcomes, PutResult
 from quorate.dynamo.versions.record_types import Context
 from quorate.values.elements.changes import IF_UNCHANGED, adopts
 from quorate.values.intent_types import KeyName, Step
@@ -216,9 +216,6 @@ class Transactions(Protocol):
         If so, its result has `done` set. If not, it ensures that `labelled` never runs. To repeat the question, call
         this method with the returned put.
         """
-
-    def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
-        """Wrap a pop or GETDEL and its reply callback, so that it removes nothing once its client has disconnected."""
 
     def bucket_epoch(self, bucket: bytes) -> int:
         """Return the id that changes whenever the bucket is deleted or replaced (`metadata.bucket_epochs`)."""

@@ -18,7 +18,6 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.requests import GetResult, Outcomes, PutResult
 from quorate.net.waits import pause, run
-from quorate.node.available.leases.origin_nodes import OriginNodes
 from quorate.node.common.buckets.live_buckets import is_refusal
 from quorate.node.common.context import NodeContext
 from quorate.node.common.pages.tree_builder import TreeBuilder
@@ -62,18 +61,10 @@ _TOO_MANY_NAMES: Final = f"the names of a transaction's keys have at most {limit
 class Committer:
     """Runs this node's transactions. `values.transactions.protocol.Transactions` describes the methods."""
 
-    def __init__(
-        self,
-        node: NodeContext,
-        groups: Groups,
-        deliveries: Deliveries,
-        origin_nodes: OriginNodes,
-        backup_pause: BackupPause,
-    ) -> None:
+    def __init__(self, node: NodeContext, groups: Groups, deliveries: Deliveries, backup_pause: BackupPause) -> None:
         self._node = node
         self._groups = groups
         self._deliveries = deliveries
-        self.attend = origin_nodes.attend
         self._backup_pause = backup_pause
         self._read_speculatively = partial(read_speculatively, node, groups)
         self._one_round = OneRoundCommits(node, groups, self.label, self.inquiry)

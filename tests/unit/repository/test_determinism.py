@@ -1,0 +1,191 @@
+"""A node touches the world through ports alone, so the simulator runs production code, and a seed repeats exactly.
+
+The layers of a node have a list of what they *may* import, so an unforeseen clock, random source or thread is refused
+too. Extend it only by modules without time, randomness, IO and threads.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator
+
+import pytest
+
+from tests.unit.source_tree import PACKAGE, SourceFile, calls, imported_modules, source_files
+
+PURE_MODULES = frozenset(
+    {
+        *(
+            "__future__",
+            "array",
+            "base64",
+            "binascii",
+            "bisect",
+            "collections",
+            "dataclasses",
+            "enum",
+            "decimal",
+            "functools",
+            "hashlib",
+        ),
+        *(
+            "heapq",
+            "hmac",
+            "itertools",
+            "math",
+            "mypy_extensions",
+            "operator",
+            "re",
+            "shlex",
+            "string",
+            "struct",
+            "types",
+            "typing",
+            "msgspec",
+            "xxhash",
+            "zlib",
+        ),
+    }
+)
+"""What pure modules may import from outside the project."""
+NODE_MODULES = PURE_MODULES | {"contextlib", "logging"}
+"""The node may say what it does; a log line changes nothing that it decides."""
+DATA_MODULES = PURE_MODULES | {"contextlib", "copy", "json"}
+PURE_LAYERS = {
+    **dict.fromkeys(("base", "storage", "net", "dynamo", "metadata", "replica", "node"), NODE_MODULES),
+    **dict.fromkeys(("compat", "values", "interface"), PURE_MODULES),
+    "data": DATA_MODULES,
+}
+
+UNSTABLE_CALLS = frozenset({"id", "hash", "open", "input", "print", "eval", "exec", "__import__"})
+"""Calls that differ between two runs of one seed, or reach around the ports."""
+
+ORDER_FREE = frozenset({"sorted", "set", "frozenset", "any", "all", "len", "sum", "min", "max"})
+"""What a generator over a set may be handed to: the order does not show in the result."""
+
+
+def impure_imports(file: SourceFile) -> list[str]:
+    allowed = PURE_LAYERS[file.layer] | {PACKAGE}
+    return [
+        f"{file.path}:{line}: imports {name}"
+        for line, name in imported_modules(file)
+        if name.partition(".")[0] not in allowed or name.startswith((f"{PACKAGE}._platform", f"{PACKAGE}._process"))
+    ]
+
+
+def order_breaches(file: SourceFile) -> list[str]:
+    """Where `file` calls what is unstable, or walks over a set in its arbitrary order."""
+    tree = file.tree()
+    breaches = [
+        f"{file.path}:{line}: {name}() is not the same in every run"
+        for line, name, _ in calls(tree)
+        if name in UNSTABLE_CALLS
+    ]
+    known = set(_names_of_sets(tree))
+    order_free = {
+        id(argument)
+        for node in ast.walk(tree)
+        if isinstance(node, ast.Call) and ast.unparse(node.func) in ORDER_FREE
+        for argument in node.args
+    }
+    for node in ast.walk(tree):
+        if id(node) not in order_free:
+            breaches += [
+                f"{file.path}:{walked.lineno}: walks over the set {ast.unparse(walked)} in no certain order; sort it"
+                for walked in _walked(node)
+                if _is_set(walked, known)
+            ]
+    return breaches
+
+
+def _walked(node: ast.AST) -> list[ast.expr]:
+    """What `node` takes the elements of, one after the other, where the order matters."""
+    if isinstance(node, ast.For):
+        return [node.iter]
+    if isinstance(node, ast.ListComp | ast.GeneratorExp | ast.DictComp):
+        return [generator.iter for generator in node.generators]
+    if isinstance(node, ast.Call) and ast.unparse(node.func) in ("list", "tuple", "iter", "enumerate", "dict.fromkeys"):
+        return node.args[:1]
+    if isinstance(node, ast.Starred):
+        return [node.value]
+    return []
+
+
+def _is_set(node: ast.expr, known: set[str]) -> bool:
+    if isinstance(node, ast.Set | ast.SetComp):
+        return True
+    if isinstance(node, ast.Call):
+        return ast.unparse(node.func) in ("set", "frozenset")
+    if isinstance(node, ast.BinOp) and isinstance(node.op, ast.BitOr | ast.BitAnd | ast.Sub | ast.BitXor):
+        return _is_set(node.left, known) or _is_set(node.right, known)
+    return ast.unparse(node) in known
+
+
+def _names_of_sets(tree: ast.Module) -> Iterator[str]:
+    """Names and attributes that the file declares as sets or makes sets of."""
+    for node in ast.walk(tree):
+        if isinstance(node, ast.AnnAssign | ast.arg) and node.annotation is not None:
+            if ast.unparse(node.annotation).split("[")[0] in ("set", "frozenset", "Set", "AbstractSet"):
+                yield node.arg if isinstance(node, ast.arg) else ast.unparse(node.target)
+        elif isinstance(node, ast.Assign) and _is_set(node.value, set()):
+            for target in node.targets:
+                yield ast.unparse(target)
+
+
+def test_nodes_import_only_pure_modules() -> None:
+    files = [file for file in source_files("src/quorate") if file.layer in PURE_LAYERS]
+    assert {file.layer for file in files} == PURE_LAYERS.keys()
+    assert [breach for file in files for breach in impure_imports(file)] == []
+
+
+@pytest.mark.extended
+def test_nodes_behave_the_same_in_every_run() -> None:
+    files = [file for file in source_files("src/quorate") if file.layer in PURE_LAYERS]
+    assert [breach for file in files for breach in order_breaches(file)] == []
+
+
+@pytest.mark.parametrize(
+    ("layer", "text"),
+    [
+        ("dynamo", "import time"),
+        ("replica", "def f():\n    import asyncio.locks"),
+        ("node", "from quorate._platform import sync_file"),
+        ("values", "import logging"),
+        ("data", "from random import random"),
+    ],
+)
+def test_an_impure_import_is_seen(layer: str, text: str) -> None:
+    assert len(impure_imports(SourceFile(f"src/quorate/{layer}/x.py", text))) == 1
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "for x in {1, 2}: pass",
+        "for x in set(y): pass",
+        "a = {1}\nb = [x for x in a]",
+        "def f(a: set[int]) -> None:\n    return list(a)",
+        "class C:\n    def f(self):\n        self.a: set[int] = set()\n        return next(x for x in self.a)",
+        "a = set()\nb = [*a]",
+        "for x in a.keys() - set(b): pass",
+        "key = id(x)",
+        "key = hash('x')",
+        "open('x')",
+    ],
+)
+def test_an_uncertain_order_is_seen(text: str) -> None:
+    assert len(order_breaches(SourceFile("src/quorate/dynamo/x.py", text))) == 1
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "for x in sorted({1, 2}): pass",
+        "a = set(b)\nc = any(x > 1 for x in a)",
+        "a = {1}\nb = {x + 1 for x in a}",
+        "for x in [1, 2]: pass",
+        "a = {1: 2}\nfor x in a: pass",
+    ],
+)
+def test_a_certain_order_is_let_through(text: str) -> None:
+    assert order_breaches(SourceFile("src/quorate/dynamo/x.py", text)) == []

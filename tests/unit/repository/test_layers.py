@@ -1,0 +1,50 @@
+"""The layers of ARCHITECTURE.md hold. `.importlinter` lists them."""
+
+from __future__ import annotations
+
+import ast
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+
+from tests.unit.source_tree import PACKAGE, ROOT, TESTING, imported_modules, source_files
+
+ASSEMBLIES = ("src/quorate/node/node.py", "src/quorate/server/process.py")
+IMPORTS_MAX = 30
+FILES_MAX = 25
+
+
+def module_of(name: str) -> str:
+    """The module that an imported `name` is, or comes from."""
+    return name if (ROOT / "src" / f"{name.replace('.', '/')}.py").exists() else name.rpartition(".")[0]
+
+
+def test_every_import_points_down() -> None:
+    command = [Path(sys.executable).with_name("lint-imports"), "--no-cache"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_no_module_or_folder_is_too_large_to_survey() -> None:
+    files = source_files("src/quorate")
+    for file in files:
+        ours = {module_of(name) for _, name in imported_modules(file) if name.startswith(f"{PACKAGE}.")}
+        assert len(ours) <= IMPORTS_MAX or file.path in ASSEMBLIES, f"{file.path} imports {len(ours)} modules"
+    folders = Counter(str(Path(file.path).parent) for file in files)
+    assert {folder: count for folder, count in folders.items() if count > FILES_MAX} == {}
+
+
+def test_front_ends_leave_changes_to_the_data_layer() -> None:
+    """What a command writes is decided in `data/`, so that it is the same for every protocol."""
+    for file in source_files("src/quorate/api"):
+        for node in ast.walk(file.tree()):
+            name = getattr(node, "name" if isinstance(node, ast.alias) else "attr", None)
+            assert name not in ("Change", "DELETE"), file.path
+            assert not (isinstance(node, ast.Call) and ast.unparse(node.func) == "LifetimeRequest"), file.path
+            assert not (isinstance(node, ast.keyword) and node.arg == "changes"), file.path
+
+
+def test_the_store_does_not_know_the_package_that_tests_it() -> None:
+    """Neither by an import nor by a name in a string: the command line finds it through its entry points."""
+    assert [file.path for file in source_files("src/quorate") if TESTING in file.text] == []
