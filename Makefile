@@ -45,7 +45,8 @@ COMPILED_TESTS := tests/smoke tests/conformance tests/integration/test_bad_input
   $(addprefix tests/guarantees/,bad_input clients bad_disks/test_damaged_records.py) \
   $(addprefix tests/property/,test_resp_fuzz.py test_peer_wire_fuzz.py) \
   $(addprefix tests/unit/api/,resp/test_parser.py resp/test_ranges.py dynamodb/test_fuzzed_requests.py) \
-  $(addprefix tests/unit/,client/test_values.py data/typed/test_typed_values.py node/peers/test_hostile_messages.py)
+  $(addprefix tests/unit/,client/test_values.py data/typed/test_typed_values.py) \
+  tests/unit/node/admin/peers/test_hostile_messages.py
 # Of `make sim`: how many seeds, how long each is in virtual seconds, and the first of them (left out: a fresh one).
 SEEDS   ?= 2000
 SECONDS ?= 120
@@ -204,7 +205,7 @@ lock: $(RELEASE_TOOLS)
 # The lock files have recent versions, so only this tests the lower bounds. It needs the registry.
 LOWEST_INSTALL = $(RELEASE_TOOLS)/bin/uv pip install --quiet --python build/lowest
 LOWEST_TESTS   = $(addprefix tests/unit/,client cli api/http api/resp/test_scripts.py adapters/test_metrics.py) \
-  $(patsubst %,tests/unit/core/%.py,test_envelope test_message_ranges ring/test_metadata) \
+  tests/unit/storage/test_envelope.py tests/unit/net/test_message_ranges.py tests/unit/metadata/test_metadata.py \
   tests/unit/server/network tests/unit/server/test_configuration.py tests/unit/server/cluster/test_http_listen.py \
   tests/unit/server/runtime/test_output.py \
   $(patsubst %,tests/smoke/test_%.py,cli client http) tests/integration/test_http_upgrade.py \
