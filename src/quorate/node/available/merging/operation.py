@@ -40,7 +40,6 @@ from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.store.records import Previous
 from quorate.dynamo.versions.record import Record, record_of_peer
-from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.available.leases.lease_rules import (
     Refusal,
@@ -318,8 +317,7 @@ class ElementOperation(PendingWrite):
             self._first.has_read, operation.is_raced = True, self._is_raced
         else:
             return
-        operation.flags |= FLAG_CHANGES_ELEMENTS
-        operation.on_conflicts = self._on_conflicts
+        operation.report_missed_writes(self._on_conflicts)
 
     def _may_follow_puts(self) -> bool:
         return self._handover is None and self._changes[0][0].action in (ADD, ASSIGN)

@@ -23,6 +23,7 @@ from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, encode_record
+from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS
 from quorate.net.messages import NO_PREVIOUS, PeerMessage, PeerReply, Status
 from quorate.node.available.plain.put import ExtendedPut, witnesses_for
 from quorate.node.available.witnesses import Witnesses
@@ -65,6 +66,11 @@ class ElementPut(ExtendedPut):
                 self.witnesses = found
         if majority > 1 and (self.witnesses is None or self.witnesses.needed < majority):
             self.witnesses = Witnesses(node, placement, self.key, majority)
+
+    def report_missed_writes(self, on_conflicts: Callable[[list[Conflict]], None]) -> None:
+        """Have replicas return their records if they hold changes that this put lacks."""
+        self.flags |= FLAG_CHANGES_ELEMENTS
+        self.on_conflicts = on_conflicts
 
     def offer_early_result(self, request: WaitingRequest) -> None:
         """Arrange an early result, if the put needs only the copies on this node and on the forwarding node."""
