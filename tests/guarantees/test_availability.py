@@ -19,7 +19,6 @@ from quorate.interface.store import Admin, MembershipChange
 from quorate.metadata.messages import Candidacy, StandingAsk, StandingReply
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.requests import AGED_TICKS, TICK_MS
-from quorate.values.registers.register_types import Ballot
 from quorate.values.requests import PutRequest
 from tests.guarantees.support.links import ABOUT_RINGS
 from tests.unit.membership_cluster import KEYS, MembershipCluster
@@ -121,18 +120,15 @@ def test_a_slow_node_that_recovers_is_used_again_and_catches_up() -> None:
 
 
 @pytest.mark.every_case
-@pytest.mark.parametrize("promised", [1, 2])
+@pytest.mark.parametrize("busy", [1, 2])
 @pytest.mark.parametrize("name", [b"a", b"b", b"c", b"d"])
-def test_two_replicas_answer_a_read_of_a_busy_register_while_the_third_is_paused(name: bytes, promised: int) -> None:
+def test_two_replicas_answer_a_read_of_a_busy_register_while_the_third_is_paused(name: bytes, busy: int) -> None:
     cluster = TransactionCluster()
     cluster.client(1).call("SET", b"b:" + name, "value")
     cluster.world.run(50)
-    node = cluster.nodes[promised]
+    node = cluster.nodes[busy]
     key = storage_key(node.coordinator.place(node.view.bucket(b"b"), b"b", name)[0], b"b", name)
-    held = node.storage.registers.held(key).ballot
-    node.storage.registers.promise(
-        key, Ballot(held.ring_version, held.round + 1, held.proposer), False, lambda *_: None, 0
-    )
+    node.storage.registers.syncing[key] = 1
     cluster.delay_ms[3] = 60_000
     assert cluster.client(1).call("GET", b"b:" + name) == b"value"
 

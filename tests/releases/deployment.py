@@ -111,7 +111,7 @@ class Deployment:
         def ready() -> bool:
             for node, process in self._running.items():
                 assert process.poll() is None, f"n{node} has ended:\n{self.log(node)}"
-            return all(self._is_ready(node) for node in nodes)
+            return all(self.answers(node, "/readyz") for node in nodes)
 
         eventually(f"nodes {nodes} are ready", ready)
 
@@ -169,10 +169,10 @@ class Deployment:
             self._running[node] = subprocess.Popen(command, stdout=log, stderr=log, env=environment, cwd=self.path)
         return self._running[node]
 
-    def _is_ready(self, node: int) -> bool:
+    def answers(self, node: int, path: str) -> bool:
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         try:
-            with opener.open(f"http://127.0.0.1:{self.port + 100 + node}/readyz", timeout=5):
+            with opener.open(f"http://127.0.0.1:{self.port + 100 + node}{path}", timeout=5):
                 return True
         except OSError:
             return False

@@ -44,9 +44,11 @@ RELEASES = [
     Release("f4cb35e", has_timeout_setting=False),
     Release("ec8aa74", has_timeout_setting=False),
     Release("273ee895"),
+    Release("25663e11"),
 ]
 """Oldest first. To add a release, add its line, and its origin in `origins.py`."""
-FIRST, SECOND, PREVIOUS = RELEASES[0], RELEASES[1], RELEASES[-1]
+FIRST, SECOND, THIRD = RELEASES[:3]
+PREVIOUS = RELEASES[-1]
 CURRENT = Release("")
 """This checkout."""
 

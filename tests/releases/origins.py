@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
-from tests.releases.installed import FIRST, PREVIOUS, SECOND, Release
+from tests.releases.installed import FIRST, PREVIOUS, SECOND, THIRD, Release
 
 
 class Origin(NamedTuple):
@@ -26,7 +26,9 @@ class Origin(NamedTuple):
 ORIGINS = [
     Origin(FIRST, 1, FIRST),
     Origin(SECOND, 1, SECOND),
-    Origin(PREVIOUS, 1, SECOND),
-    Origin(PREVIOUS, 2, FIRST),
-    Origin(PREVIOUS, 9, PREVIOUS),
+    Origin(THIRD, 1, SECOND),
+    Origin(THIRD, 2, FIRST),
+    Origin(THIRD, 9, THIRD),
+    Origin(PREVIOUS, 9, THIRD),
+    Origin(PREVIOUS, 10, PREVIOUS),
 ]

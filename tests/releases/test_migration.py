@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN, UPGRADE_ADVICE
-from tests.releases.installed import CURRENT, FIRST, PREVIOUS, SECOND
+from tests.releases.installed import CURRENT, FIRST, PREVIOUS, SECOND, THIRD
 from tests.settled import eventually
 
 pytestmark = pytest.mark.slow
@@ -24,6 +24,25 @@ def write_keys(nodes):
 def check_keys(nodes, node):
     with nodes.redis(node) as db:
         assert [db.get(key).decode() for key in KEYS] == KEYS
+
+
+def test_overwrites_and_locks_outlive_the_ballots_of_level_9(nodes):
+    nodes.found(PREVIOUS, 3, founder=THIRD)
+    write_keys(nodes)
+    nodes.stop(3, kill=True)  # Its keys get other proposers, and so higher ballots.
+    with nodes.redis(1) as db:
+        assert all(db.set(key, "old") for key in KEYS) and db.set("locks:lock", "first", nx=True)
+    nodes.stop(kill=True)
+    nodes.start(CURRENT, 1, 2, 3)
+    with nodes.redis(3) as db:
+        assert [db.getset(key, key) for key in KEYS] == [b"old"] * len(KEYS)
+        assert not db.set("locks:lock", "second", nx=True)
+        assert db.delete("locks:lock") and db.set("locks:lock", "second", nx=True)
+    nodes.stop()
+    nodes.start(CURRENT, 1, 2)
+    check_keys(nodes, 2)
+    with nodes.redis(2) as db:
+        assert db.get("locks:lock") == b"second"
 
 
 def test_a_plan_that_adds_a_region_ends_after_the_migration(nodes):
@@ -53,9 +72,9 @@ def test_a_plan_that_adds_a_region_ends_after_the_migration(nodes):
     assert nodes.level() == FEATURE_LEVEL_MIN
 
 
-@pytest.mark.parametrize("release", [FIRST, SECOND, PREVIOUS], ids=str)
+@pytest.mark.parametrize("release", [FIRST, SECOND, THIRD, PREVIOUS], ids=str)
 def test_no_new_node_joins_a_cluster_of_a_lower_level(nodes, release):
-    nodes.found(release, 1, founder=SECOND if release == PREVIOUS else release)
+    nodes.found(release, 1, founder=THIRD if release == PREVIOUS else release)
     assert nodes.launch_candidate(CURRENT, 2).wait(60) == 1
     assert UPGRADE_ADVICE in nodes.log(2) and not nodes.files(2)
     assert not nodes.ask("KV.MEMBERS")["candidates"]

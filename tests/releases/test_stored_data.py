@@ -9,11 +9,11 @@ import subprocess
 
 import pytest
 
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, UPGRADE_ADVICE
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, MIGRATING_LEVEL, UPGRADE_ADVICE
 from tests.releases.application import BUCKETS
 from tests.releases.contents import Contents
 from tests.releases.deployment import COMMAND_TIMEOUT_S
-from tests.releases.installed import CURRENT, FIRST, PREVIOUS, SECOND
+from tests.releases.installed import CURRENT, FIRST, PREVIOUS, THIRD
 from tests.releases.origins import ORIGINS, Origin
 from tests.settled import eventually
 
@@ -32,7 +32,7 @@ main()
 """
 
 
-CLUSTER_IN_CI = Origin(PREVIOUS, 1, SECOND)
+CLUSTER_IN_CI = Origin(PREVIOUS, 9, THIRD)
 """Its nodes are the hardest to keep out, because they support the level of the migrated ones."""
 
 
@@ -60,10 +60,12 @@ def test_a_cluster_opens_after_a_full_stop(nodes, origin):
     nodes.stop(3, kill=True)
     nodes.stop()
 
-    nodes.start(CURRENT, 1, 2, 3)
-    assert nodes.level() == FEATURE_LEVEL_MIN and nodes.hints() >= hints
+    nodes.launch(CURRENT, 1)
     if origin.needs_full_stop:
         check_old_node_is_kept_out(nodes, 4, release)
+    nodes.start(CURRENT, 2, 3)
+    nodes.wait_ready(1)
+    assert nodes.level() == FEATURE_LEVEL_MIN and nodes.hints() >= hints
     nodes.start(CURRENT, 4)
     eventually("the hints are delivered", lambda: not nodes.hints())
     found = nodes.ask("KV.RING")
@@ -96,14 +98,15 @@ def interrupt_migration(nodes, node, release):
         done = subprocess.run(command, env=nodes.environment, timeout=COMMAND_TIMEOUT_S, check=False)
         assert done.returncode == -signal.SIGKILL
         assert json.loads(identity.read_text()).get("feature_level", 1) < FEATURE_LEVEL_MIN
-        if json.loads((nodes.data(node) / "cluster.json").read_text())["format"] == FEATURE_LEVEL_MIN:
+        if json.loads((nodes.data(node) / "cluster.json").read_text())["format"] == MIGRATING_LEVEL:
             break
     before = nodes.files(node)
     assert nodes.end_of(release, node) == 1 and nodes.files(node) == before
 
 
 def check_old_node_is_kept_out(nodes, node, release):
-    """The other members are migrated."""
+    """n1 waits for a majority to complete its migration."""
+    eventually("n1 answers", lambda: nodes.answers(1, "/healthz"))
     nodes.launch(release, node)
     refusal = "no TLS handshake" if release == FIRST else UPGRADE_ADVICE
     eventually("the old node is refused", lambda: refusal in nodes.log(1))
@@ -112,7 +115,9 @@ def check_old_node_is_kept_out(nodes, node, release):
 
 
 @pytest.mark.parametrize(
-    "origin", [pytest.param(one, marks=pytest.mark.slow if one == CLUSTER_IN_CI else ()) for one in ORIGINS], ids=str
+    "origin",
+    [pytest.param(one, marks=() if one.release == one.founder else pytest.mark.slow) for one in ORIGINS],
+    ids=str,
 )
 def test_the_directory_the_exports_and_the_backup_of_a_node_open(nodes, origin):
     """The node is killed, and so is its migration."""

@@ -12,7 +12,7 @@ import msgspec
 
 from quorate.base import node_ports
 from quorate.base.failure import Failure
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, GROUPS_LEVEL
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.members import Departed, Member
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
@@ -356,7 +356,7 @@ class SmallCluster:
         """(replicas, fallbacks) of a key of bucket b. A replica group's leader comes first."""
         placement = next(iter(self.nodes.values())).coordinator.place(self.bucket_view(), b"b", key)[1]
         replicas = placement.read_replicas
-        if self.bucket_view().serialised and next(iter(self.nodes.values())).level() >= GROUPS_LEVEL:
+        if self.bucket_view().serialised:
             replicas = in_leader_order(tuple(sorted(replicas)))
         return list(replicas), list(placement.fallbacks)
 

@@ -5,11 +5,12 @@ side by side, and a node can go back to its old program. An operator raises the 
 one (`node.admin.level_changes`). From then on the handshake refuses older programs, and older programs refuse the
 data directories (`server.directory.data_directory`). A level is never lowered, and a new cluster starts at the highest.
 
+    1    the first two releases (data formats 1 and 2)
     9    Quorate 0.10
     10   Quorate 0.11
     11   Quorate 0.12
 
-No node runs below level 9. `compat` migrates the data directories of lower levels.
+A cluster below level 10 migrates when all its nodes are stopped and started (`server.cluster.migration`).
 
 To change a stored or sent format: add a level, write the new form only if `ClusterMetadata.level` has reached it, and
 keep reading the old form. Programs send the range of levels that they accept as their wire version.
@@ -19,16 +20,18 @@ from __future__ import annotations
 
 from typing import Final
 
-FEATURE_LEVEL_MIN: Final = 9
-"""The lowest level at which a node runs."""
-GROUPS_LEVEL: Final = 10
-"""From this level on, replica groups serve `conflicts=none` buckets."""
+FIRST_LEVEL: Final = 1
+"""The level of a ring, file or report that states no level."""
+MIGRATING_LEVEL: Final = 9
+"""The level of a migrated ring, until the members have decided its successor at `FEATURE_LEVEL_MIN`."""
+FEATURE_LEVEL_MIN: Final = 10
+"""The lowest level whose formats this version writes."""
 LEVEL_0_12: Final = 11
 """The level that the messages and formats of Quorate 0.12 need."""
 FEATURE_LEVEL_MAX: Final = 11
 
 UPGRADE_ADVICE: Final = (
-    "Stop all nodes, then start them with Quorate 0.11 or later. Or upgrade them to 0.10 first, and run `quorate level "
+    "Stop all nodes, then start them with Quorate 0.12 or later. Or upgrade them to 0.11 first, and run `quorate level "
     "raise`"
 )
 """The advice in the error for a cluster below `FEATURE_LEVEL_MIN`."""

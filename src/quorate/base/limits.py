@@ -29,7 +29,7 @@ RECORD_BYTES_MAX: Final = 20 * MIB
 ELEMENT_NAME_BYTES_MAX: Final = MIB
 """The maximum size of a hash's field name or a set's member."""
 SHORT_NAME_BYTES_MAX: Final = 64 * KIB
-"""Longer fields and members need feature level 10. This is part of the stored format of pages."""
+"""Fields and members above this size count as long. This is part of the stored format of pages."""
 ELEMENTS_MAX: Final = 100_000
 """The most elements that a client may write at once, or keep in a collection without pages. Merges may exceed it."""
 ELEMENTS_BYTES_MAX: Final = 8 * MIB

@@ -1,13 +1,16 @@
-"""Migrates a ring from a lower feature level to `FEATURE_LEVEL_MIN`.
+"""Migrates a ring from a lower feature level to `MIGRATING_LEVEL`.
 
 No members are running to agree on the new ring, so each converts its own copies: the stored ring, its vote on the next,
 and those in cluster files. The result depends only on the ring, and keeps its version. So members that stopped with the
 same ring get the same bytes, others learn the newer ring as usual, and a vote that may have been decided is kept. The
 result must never change once it is released.
 
+Do not migrate to a higher level here. Replica groups would begin their terms under the old ring version, below the
+ballots of stored records, and replicas would discard their writes. The members decide that step (`RegisterVotes`).
+
 A migrated ring differs from the original in three fields:
 
-    raised_level   `FEATURE_LEVEL_MIN`
+    raised_level   `MIGRATING_LEVEL`
     past           empty, because the rings that it named have other digests now
     migration      flags the cluster as migrated, and names the buckets whose transactions left no traces
 
@@ -25,30 +28,50 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import PeerError
-from quorate.base.feature_level import FEATURE_LEVEL_MIN
+from quorate.base.feature_level import FIRST_LEVEL, MIGRATING_LEVEL
 from quorate.base.keyspace import stored_bucket
-from quorate.compat.levels import FIRST_LEVEL, UNTRACED_LEVEL
+from quorate.base.ports import Engine, Space
+from quorate.compat.levels import UNTRACED_LEVEL
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.metadata.contents import ClusterMetadata, of_value, to_value
+from quorate.metadata.current_ring import BOOTSTRAPPED_KEY, LEDGER_KEY
 from quorate.metadata.paxos.ledger import LedgerState
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.placement.regions import bits_of, deciding_bits, regions_keeping, regions_of, sizes_of
+from quorate.storage.documents import load, sealed
 from quorate.values.transactions.traces import ANY, TRACED_BUCKETS_MAX
 
+_PROMISES: Final = (b"promise ", b"promise!")
+"""The key range in which levels below 10 stored Paxos promises for single keys. The next ring version voids them."""
 _decode: Final = msgspec.msgpack.Decoder(ClusterMetadata).decode
 
 
 def migrated_ring(value: RingValue) -> RingValue:
-    """The ring `value` migrated to `FEATURE_LEVEL_MIN`, or unchanged if it has that level. Raises `PeerError`."""
+    """The ring `value` migrated to `MIGRATING_LEVEL`, or unchanged if it has that level. Raises `PeerError`."""
     metadata = _metadata(value)
-    if metadata.level >= FEATURE_LEVEL_MIN:
+    if metadata.level >= MIGRATING_LEVEL:
         return value
     # All other fields keep their bytes: today's types may encode them differently.
     fields = msgspec.msgpack.decode(value.body, type=dict[str, msgspec.Raw])
-    changes = {"past": [], "raised_level": FEATURE_LEVEL_MIN, "migration": {"untraced": _untraced(metadata)}}
+    changes = {"past": [], "raised_level": MIGRATING_LEVEL, "migration": {"untraced": _untraced(metadata)}}
     migrated = replace(value, body=msgspec.msgpack.encode({**fields, **changes}))
     of_value(migrated)
     return migrated
+
+
+def migrate_ledger(engine: Engine) -> None:
+    """Migrate the ring and the vote in a store, before a node opens it. Raises `StorageError`, `PeerError`."""
+    raw = load(engine, LEDGER_KEY)
+    if raw is None:
+        return
+    stored = msgspec.msgpack.decode(raw, type=LedgerState)
+    if _metadata(stored.ring).level > MIGRATING_LEVEL:
+        return
+    obsolete = [key for key, _ in engine.scan(Space.META, *_PROMISES)]
+    if _must_bootstrap_again(stored.ring):
+        obsolete.append(BOOTSTRAPPED_KEY)
+    ledger = sealed(msgspec.msgpack.encode(migrated_ledger(stored)))
+    engine.write([(Space.META, LEDGER_KEY, ledger), *[(Space.META, key, None) for key in obsolete]])
 
 
 def migrated_ledger(state: LedgerState) -> LedgerState:
@@ -68,7 +91,7 @@ def first_ring(metadata: ClusterMetadata, level: int) -> RingValue:
     return to_value(replace(metadata, raised_level=msgspec.UNSET if level == FIRST_LEVEL else level), forced=0)
 
 
-def must_bootstrap_again(value: RingValue) -> bool:
+def _must_bootstrap_again(value: RingValue) -> bool:
     """True if the migration may give members more replicas under this ring's plan, so that they must bootstrap
     again."""
     metadata = _metadata(value)

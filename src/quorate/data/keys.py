@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import cast
 
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import is_same_bucket_epoch
@@ -11,7 +10,7 @@ from quorate.base.limits import ELEMENT_NAME_BYTES_MAX
 from quorate.data.failures import CHANGING_KIND, NOT_SERVING, Failed
 from quorate.dynamo.ring.buckets import is_read_only, needs_serialised
 from quorate.dynamo.versions.record import Context
-from quorate.interface.store import KeyStore, Store
+from quorate.interface.store import KeyStore
 from quorate.values.elements.changes import ALWAYS, IF_UNCHANGED
 
 Key = tuple[bytes, bytes]
@@ -39,22 +38,15 @@ def require_no_conflicts(store: KeyStore, keys: Iterable[Key], feature: str = "c
 
 
 def require_streams(store: KeyStore, keys: Iterable[Key]) -> None:
-    """Raise unless these keys can hold streams. `store` must be the node, not a transaction's workspace."""
+    """Raise unless these keys can hold streams."""
     if not store.serves:
         raise Failed(NOT_SERVING)
     require_no_conflicts(store, keys, STREAMS_NEED)
 
 
 def require_field_ttls(store: KeyStore, key: Key) -> None:
-    """Raise unless the fields of this key can have TTLs. `store` must be the node, not a transaction's workspace."""
+    """Raise unless the fields of this key can have TTLs."""
     require_no_conflicts(store, [key], FIELD_TTLS_NEED)
-    require_level_10(store, FIELD_TTLS_NEED)
-
-
-def require_level_10(store: KeyStore, feature: str) -> None:
-    """Raise `CallerError` while the cluster may have nodes of Quorate 0.10, which cannot read what `feature` stores."""
-    if cast(Store, store).level() < 10:
-        raise CallerError(f"{feature} feature level 10. Upgrade all nodes, and run `quorate level raise`")
 
 
 def condition_of_context(store: KeyStore, bucket: bytes, context: Context | None) -> int:

@@ -26,13 +26,12 @@ from quorate.base.limits import (
     PUSH_WAIT_MS,
     REQUEST_TIMEOUT_DEFAULT_MS,
     REQUEST_TIMEOUT_MAX_MS,
-    SHORT_NAME_BYTES_MAX,
 )
 from quorate.data import events
 from quorate.data.database import Database
 from quorate.data.failures import HAS_REGISTERS
 from quorate.data.failures import Failed as Failed  # noqa: PLC0414
-from quorate.data.keys import Key, require_field_ttls, require_level_10, require_streams
+from quorate.data.keys import Key, require_field_ttls, require_streams
 from quorate.data.rights import Need, require
 from quorate.data.workspaces.workspace import Workspace
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
@@ -236,7 +235,7 @@ class Session:
         require(self.account, Need.WRITE, request.bucket)
         size = _size_of_request(request)
         if request.changes:
-            self._require_support(request, size)
+            self._require_support(request)
         if self.workspace is not None and request.changes and not self.in_script:
             for _ in self.workspace.preparing(request):
                 await self.pause()
@@ -288,14 +287,12 @@ class Session:
         if not 0 < self.left_ms() < 2 * PUSH_WAIT_MS:
             await self.database.store.transactions().await_waiters(keys)
 
-    def _require_support(self, request: PutRequest, size: int) -> None:
-        """Check that the bucket and the feature level allow these changes. Copies and imports pass here too."""
+    def _require_support(self, request: PutRequest) -> None:
+        """Check that the bucket allows these changes. Copies and imports pass here too."""
         if writes_stream(request.changes):
             require_streams(self.database.store, [(request.bucket, request.key)])
         elif sets_field_ttls(request.changes):
             require_field_ttls(self.database.store, (request.bucket, request.key))
-        if size > SHORT_NAME_BYTES_MAX and any(len(one.name) > 1 + SHORT_NAME_BYTES_MAX for one in request.changes):
-            require_level_10(self.database.store, f"fields and members of over {SHORT_NAME_BYTES_MAX} bytes need")
 
     async def _note_put(self, request: PutRequest, result: PutResult) -> None:
         key, effects = (request.bucket, request.key), events.effects_of(request, result)

@@ -444,9 +444,6 @@ class Indexes(Protocol):
     def entries(self, request: EntriesRequest, reply: Callable[[EntriesPage | Failure], None]) -> None:
         """Read a page of index entries from the replicas. Fails with `unavailable` while the index is being built."""
 
-    def feeds(self) -> list[bytes]:
-        """The buckets that have a change feed."""
-
     def feed_lists(self, request: FeedRequest, reply: Callable[[dict[int, FeedList] | Failure], None]) -> None:
         """Read each member's change feed after the cursor. Fails with `caller` if the cursor is too old."""
 

@@ -17,10 +17,9 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, PeerError
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FIRST_LEVEL, MIGRATING_LEVEL
 from quorate.base.limits import SLOTS
 from quorate.base.ranges import BucketOrAll, Count, Hash, Small, Text
-from quorate.compat.levels import FIRST_LEVEL
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable, majority
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.schemes import TOGETHER, Quorum
@@ -89,10 +88,9 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     """The ring version that began the last completed change of a bucket's `conflicts` mode. Such a change waits for
     every member, so all have reached this version."""
     migration: Migration | msgspec.UnsetType = msgspec.UNSET
-    """Set only in a cluster that was upgraded from an older release. Quorate 0.10 does not know this field, and drops
-    it from the rings that it proposes."""
+    """Set only in a cluster that was migrated from below feature level 9."""
     used_redis: RedisSettings | msgspec.UnsetType = msgspec.UNSET
-    """The field behind the property `redis`. It needs feature level 10."""
+    """The field behind the property `redis`."""
 
     @property
     def redis(self) -> RedisSettings:
@@ -258,8 +256,8 @@ def of_value(value: RingValue) -> ClusterMetadata:
         metadata = _decode(value.body)
     except (ValueError, RecursionError) as error:
         raise PeerError(f"the ring that was told of cannot be read: {error}") from error
-    if metadata.level < FEATURE_LEVEL_MIN:
-        raise PeerError(f"a ring has feature level {metadata.level}, and this version needs {FEATURE_LEVEL_MIN}")
+    if metadata.level < MIGRATING_LEVEL:
+        raise PeerError(f"a ring has feature level {metadata.level}, and this version needs {MIGRATING_LEVEL}")
     if metadata.level > FEATURE_LEVEL_MAX:
         raise PeerError(f"the cluster has feature level {metadata.level}, which needs a newer version of Quorate")
     ring = metadata.ring

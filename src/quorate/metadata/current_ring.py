@@ -26,7 +26,6 @@ from quorate.base.errors import PeerError, StorageError
 from quorate.base.limits import MIB, RECONNECT_DELAY_MAX_MS
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, Witness
-from quorate.compat.rings import migrated_ledger, must_bootstrap_again
 from quorate.dynamo.ring.local_ring import LocalRing, Versioned
 from quorate.metadata.contents import leaves_out, of_value, without_newer_secrets
 from quorate.metadata.paxos.chain import RingChain, Verdict
@@ -217,17 +216,8 @@ class CurrentRing(LocalRing):
         return saved, is_suspected
 
     def _load(self) -> LedgerState | None:
-        """Return the stored ledger, after migrating it if an older release wrote it."""
         raw = load(self._ports.engine, LEDGER_KEY)
-        if raw is None:
-            return None
-        stored = msgspec.msgpack.decode(raw, type=LedgerState)
-        state = migrated_ledger(stored)
-        if state != stored:
-            if must_bootstrap_again(stored.ring):
-                self._ports.engine.write([(Space.META, BOOTSTRAPPED_KEY, None)])
-            self._write(state)
-        return state
+        return None if raw is None else msgspec.msgpack.decode(raw, type=LedgerState)
 
     def _write(self, state: LedgerState) -> None:
         self._ports.engine.write([(Space.META, LEDGER_KEY, sealed(msgspec.msgpack.encode(state)))])

@@ -113,8 +113,8 @@ class Identity(msgspec.Struct, frozen=True):
     admits_lower_levels: bool = False
     """If True, admit a peer that still runs below `FEATURE_LEVEL_MIN`, provided that its release supports our level.
 
-    Such a peer may just have missed the raising of the level. This must be False if this node got its level by
-    migrating its own data directory, rather than from the cluster.
+    Such a peer may just have missed the raising of the level. This must be False while this node is migrating:
+    the peer would keep its ring, and write `conflicts=none` keys by a protocol that this version lacks.
     """
 
 

@@ -28,7 +28,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-import msgspec
 import uvloop
 
 from quorate import __version__
@@ -43,6 +42,7 @@ from quorate.api.http_server import HttpServer
 from quorate.api.resp import first_release
 from quorate.api.resp.server import RespServer
 from quorate.base.errors import DamagedBlock, DamagedStore, QuorateError, StartupError, StorageError
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.limits import (
     CLIENT_CONNECTIONS_MAX,
     CLOCK_CHECK_INTERVAL_MS,
@@ -52,6 +52,7 @@ from quorate.base.limits import (
 from quorate.base.node_ports import Ports
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Clock, Engine
+from quorate.compat.rings import migrate_ledger
 from quorate.compat.startup.upgrading import upgrade_directory
 from quorate.dashboard.assets import load_assets
 from quorate.metadata.contents import of_value, read_ring
@@ -270,8 +271,7 @@ class NodeProcess:
     def _follow_level(self, node: Node, transport: TcpTransport) -> None:
         """Keep older programs away from the directory and the peer port, before anything of a new level is written.
 
-        The file is written on the event loop, once for each level: the node's next batch must not overtake it. The
-        first write also ends a migration, now that the store has the migrated ring.
+        The file is written on the event loop, once for each level: the node's next batch must not overtake it.
         """
         required = self._standing.identity.feature_level
         transport.require_level(required)
@@ -279,7 +279,7 @@ class NodeProcess:
         def follow(_ring: object) -> None:
             nonlocal required
             level = node.view.metadata.level
-            transport.admit_lower_levels(node.view.metadata.migration is msgspec.UNSET)
+            transport.admit_lower_levels(level >= FEATURE_LEVEL_MIN)
             if level > required:
                 required = level
                 transport.require_level(level)
@@ -343,6 +343,7 @@ class NodeProcess:
             record_cache_bytes=self._cache_bytes.records,
             accept_partial_transactions=self.configuration.accept_partial_transactions,
         )
+        migrate_ledger(engine)
         node = WatchedNode(
             Ports(self._standing.identity.number, engine, transport, self.clock, self._scheduler, rng, options),
             founding=self._standing.cluster.founding(),

@@ -34,6 +34,7 @@ from quorate.values.requests import PutRequest
 from tests.guarantees.support.clusters import isolate
 from tests.guarantees.support.commands import adding, convert, shown, to_single_values
 from tests.planted_bugs import caught
+from tests.unit.compat.old_cluster import migrate, undecided_at
 from tests.unit.conversion_cluster import ConversionCluster, add, started
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import TaggedCluster, on_numbered_key
@@ -412,16 +413,13 @@ def agreed_values(cluster: ConversionCluster) -> list[bytes]:
 
 def with_lost_proposal(later: PutRequest) -> tuple[ConversionCluster, bytes]:
     """The counter was 1000. The backup has an increment on one replica, and the others have decided `later`."""
-    cluster = started(3, "none", level=9)  # Replica groups store no undecided write.
+    cluster = started(3, "none")
     first, second, third = cluster.preference_list(b"k")[0]
     cluster.put(first, b"k", changes=add(1000))
-    cluster.muted = {second, third}
-    cluster.nodes[first].put(PutRequest(b"b", b"k", changes=add(1)), lambda result: None)
-    cluster.world.run(5)
+    with undecided_at(cluster, first):
+        cluster.put(first, b"k", changes=add(1))
     backup = backed_up(cluster)
-    cluster.kill(first)
-    cluster.muted = set()
-    cluster.world.run(2_000)
+    migrate(cluster, second, third)
     assert isinstance(cluster.call(partial(cluster.nodes[second].put, later)), PutResult)
     cluster.come_back(first)
     cluster.world.run(100)

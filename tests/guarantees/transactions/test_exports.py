@@ -28,8 +28,8 @@ from quorate.interface.snapshots import (
 from quorate.interface.store import Admin, MembershipChange
 from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS
 from quorate.node.consistent.transactions.messages import SnapshotStep
-from quorate.replica.registers.messages import Accept
 from quorate.values.transactions.protocol import APPLY, COMMIT
+from tests.unit.compat.old_cluster import migrate, undecided_at
 from tests.unit.resp_session import Session
 from tests.unit.transaction_cluster import Client, TransactionCluster
 
@@ -187,22 +187,16 @@ def test_a_commit_that_outlasts_the_drain_cannot_go_on_between_the_pins() -> Non
 
 
 def test_a_commit_of_one_replica_stays_whole_if_that_replica_is_lost_meanwhile() -> None:
-    cluster = pair(level=9)
+    cluster = pair()
     kept = cluster.stop_before(1, COMMIT)
     cluster.client(1).send_multi([("DECRBY", "b:x", 3), ("INCRBY", "b:y", 3)])
     cluster.run_until(lambda: bool(kept))
-    transmit = cluster.transmit
-    cluster.transmit = lambda one, other, message: (
-        None if isinstance(message, Accept) else transmit(one, other, message)
-    )
-    kept[0]()
-    cluster.world.run(5)
-    (alone,) = [
-        n
-        for n, node in cluster.nodes.items()
-        if any(one.commit_records for one in node.storage.registers.open.values())
-    ]
-    node = alone % 3 + 1
+    alone, node = 1, 2
+    with undecided_at(cluster, alone):
+        cluster.stop_before(1, APPLY)
+        kept[0]()
+        cluster.world.run(5)
+    migrate(cluster)
     number = opened(cluster, node)
     before = {key: found[0][0] for page in pages(cluster, node, number) for key, found in page}
     cluster.kill(alone)
@@ -374,19 +368,16 @@ def test_a_key_whose_lifetime_is_extended_after_the_pins_is_not_missing() -> Non
 
 
 def test_all_parts_of_a_collection_have_one_version_if_a_replica_is_lost_between_them() -> None:
-    cluster = pair(level=9)
+    cluster = pair()
     cluster.client(1).call("SADD", "b:set", "old")
     cluster.world.run(2_000)
-    transmit, proposers = cluster.transmit, list[int]()
-    cluster.transmit = lambda one, other, message: (
-        proposers.append(one) if isinstance(message, Accept) else transmit(one, other, message)
-    )
-    cluster.client(1).send(["SADD", "b:set", "new"])
-    cluster.run_until(lambda: bool(proposers))
-    node = proposers[0] % 3 + 1
+    alone, node = 1, 2
+    with undecided_at(cluster, alone):
+        cluster.client(1).call("SADD", "b:set", "new")
+    migrate(cluster)
     part = ["KV.SNAPSHOT", "b", "PART", opened(cluster, node), "set", ""]
     first = cluster.client(node).call(*part)
-    cluster.kill(proposers[0])
+    cluster.kill(alone)
     assert first[3] == 2 and cluster.client(node).call(*part) == first
 
 

@@ -12,12 +12,25 @@ from tests.releases import application
 from tests.releases.application import DAY_S
 from tests.releases.contents.buckets import ChangedBuckets, Index, Transaction
 from tests.releases.contents.large_collections import ObservedResets, PageLogs, Pages
+from tests.releases.contents.level_10 import PinnedBucket
 from tests.releases.contents.tables import RetriedUpdates, Table
 from tests.releases.contents.takes import Edits, Pops
 from tests.releases.deployment import COMMAND_TIMEOUT_S, Deployment
 from tests.releases.installed import CURRENT, Release
 
-SUBJECTS = (Pages, ChangedBuckets, Index, Transaction, Table, RetriedUpdates, Edits, ObservedResets, Pops, PageLogs)
+SUBJECTS = (
+    Pages,
+    ChangedBuckets,
+    Index,
+    Transaction,
+    Table,
+    RetriedUpdates,
+    Edits,
+    ObservedResets,
+    Pops,
+    PageLogs,
+    PinnedBucket,
+)
 """In the order in which they are stored."""
 SESSIONS = {"conflicts": "lww", "ttl": DAY_S, "durability": "fsync", "strict": True}
 USER_PASSWORD = "the-password-of-the-shop"

@@ -15,48 +15,20 @@ from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.transition import Stage, side_of, staged
 from quorate.interface.store import Admin, MembershipChange
 from quorate.metadata.contents import ClusterMetadata, following, of_value, to_value
-from quorate.metadata.current_ring import BOOTSTRAPPED_KEY, LEDGER_KEY
-from quorate.metadata.paxos.ledger import LedgerState
+from quorate.metadata.current_ring import BOOTSTRAPPED_KEY
 from quorate.metadata.paxos.protocol import Accepted, Ballot, RingValue
 from quorate.metadata.placement.create import create_ring
 from quorate.metadata.placement.stages import begin, next_stage
-from quorate.storage.documents import opened, sealed
+from quorate.storage.documents import sealed
 from quorate.values.transactions.traces import ANY, Traces
 from tests.unit.compat import format_1
+from tests.unit.compat.old_cluster import boot, ledger_of, lowered, migrate, stop_at, store
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import member
 
-LEDGER = (Space.META, LEDGER_KEY)
-
-
-def lowered(value, level):
-    """`value` as a cluster of this level would have it."""
-    metadata = replace(of_value(value), raised_level=msgspec.UNSET if level == 1 else level)
-    return to_value(replace(metadata, past=[digest ^ 1 for digest in metadata.past]), value.forced)
-
-
-def stop_at(cluster, level):
-    """Stop all members, and leave their stores as that level would have."""
-    for number in cluster.running():
-        cluster.kill(number)
-    cluster.world.run(100)  # Messages on their way are lost.
-    for number in cluster.nodes:
-        state = ledger_of(cluster, number)
-        accepted = state.accepted and replace(state.accepted, value=lowered(state.accepted.value, level))
-        store(cluster, number, replace(state, ring=lowered(state.ring, level), accepted=accepted))
-    cluster.founding = migrated_ring(lowered(cluster.founding, level))
-
-
-def ledger_of(cluster, number):
-    return msgspec.msgpack.decode(opened(cluster.engines[number].data[LEDGER]), type=LedgerState)
-
-
-def store(cluster, number, state):
-    cluster.engines[number].data[LEDGER] = sealed(msgspec.msgpack.encode(state))
-
 
 def start(cluster):
-    cluster.come_back(*cluster.nodes)
+    migrate(cluster)
     cluster.world.run(5_000)
 
 
@@ -103,7 +75,7 @@ def test_a_member_with_an_older_ring_learns_the_newer_one_and_sees_no_fork(level
     stop_at(cluster, level)
     start(cluster)
     metadata = common_ring(cluster)
-    assert (metadata.ring.version, metadata.buckets.properties(b"b").ttl) == (version, 0)
+    assert (metadata.ring.version, metadata.buckets.properties(b"b").ttl) == (version + 1, 0)
 
 
 def test_a_member_that_missed_the_raise_sees_no_fork():
@@ -113,7 +85,7 @@ def test_a_member_that_missed_the_raise_sees_no_fork():
     cluster.kill(3)
     store(cluster, 3, replace(ledger_of(cluster, 3), ring=lowered(ledger_of(cluster, 3).ring, 2)))
     configure(cluster, b"b", ttl="default")
-    cluster.come_back(3)
+    boot(cluster, 3)
     cluster.world.run(5_000)
     assert common_ring(cluster).buckets.properties(b"b").ttl == 0
 
@@ -138,7 +110,8 @@ def test_a_ring_that_a_majority_had_accepted_is_decided():
 @pytest.mark.extended
 @pytest.mark.parametrize("stage", [Stage.READ_OLD, Stage.READ_NEW])
 @pytest.mark.parametrize("regions", [("",), ("east", "west")], ids=["one region", "two regions"])
-def test_a_plan_under_way_ends_and_keeps_every_write(regions, stage):
+@pytest.mark.parametrize("level", [1, 9])
+def test_a_plan_under_way_ends_and_keeps_every_write(regions, stage, level):
     cluster = MembershipCluster(4 * len(regions), regions=regions)
     configure(cluster, b"locks", conflicts="none")
     written = [(bucket, key) for bucket in (b"b", b"locks") for key in KEYS[:10]]
@@ -147,15 +120,19 @@ def test_a_plan_under_way_ends_and_keeps_every_write(regions, stage):
     cluster.in_haste = False
     cluster.begin(1, MembershipChange("leave", "n3"))
     cluster.until_stage(stage)
-    cluster.apply_tails()
-    stop_at(cluster, 1)
+    stop_at(cluster, level)
+    migrate(cluster)
+    assert cluster.stage(1) == stage
+    values = {name: name[1] for name in written}
+    for bucket, key in written[::2]:
+        assert isinstance(cluster.put(1, key, b"new", bucket=bucket), PutResult)
+        values[bucket, key] = b"new"
     cluster.in_haste = True
-    start(cluster)
     cluster.run_until(lambda: 3 in cluster.ended, "n3 has left")
     assert common_ring(cluster).ring.transition is None
     for bucket, key in written:
         found = cluster.get(2, key, bucket=bucket)
-        assert isinstance(found, GetResult) and [one.value for one in found.siblings] == [key]
+        assert isinstance(found, GetResult) and [one.value for one in found.siblings] == [values[bucket, key]]
 
 
 @pytest.mark.parametrize(("level", "stays_filled"), [(1, False), (2, True)])
@@ -163,7 +140,7 @@ def test_a_member_in_one_of_several_regions_of_level_1_is_filled_again(level, st
     cluster = MembershipCluster(2, regions=("east", "west"))
     stop_at(cluster, level)
     cluster.engines[1].data[Space.META, BOOTSTRAPPED_KEY] = sealed(msgspec.msgpack.encode((0, 1)))
-    cluster.boot(1)
+    boot(cluster, 1)
     assert ((Space.META, BOOTSTRAPPED_KEY) in cluster.engines[1].data) == stays_filled
 
 

@@ -20,7 +20,7 @@ from quorate.adapters.storage.snapshot import Snapshot
 from quorate.adapters.transport.candidate_proof import public_key
 from quorate.adapters.transport.tls import make_tls
 from quorate.base.errors import NewerFormat, StartupError
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, UPGRADE_ADVICE
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, MIGRATING_LEVEL, UPGRADE_ADVICE
 from quorate.base.keyspace import canonical_name, slot_of_name, split_storage_key
 from quorate.base.members import Member
 from quorate.base.ports import Space, Witness
@@ -241,17 +241,18 @@ def test_a_node_that_was_down_while_others_collected_tombstones_finds_out(tmp_pa
 
 @pytest.mark.extended
 @pytest.mark.parametrize("detached", [False, True])
-def test_an_upgraded_cluster_has_the_lowest_level_and_remembers_its_origin(tmp_path, detached):
+def test_an_upgraded_cluster_remembers_its_origin(tmp_path, detached):
     path = format_1.directory(tmp_path / "n1", CONTENT)
     if detached:
         detach(path, "copy", {})
     else:
         upgrade(path)
     cluster = read_cluster_file(path / "cluster.json")
-    assert cluster.feature_level == DataDirectory.look(path)[0].identity().feature_level == FEATURE_LEVEL_MIN
+    assert cluster.feature_level == MIGRATING_LEVEL
+    assert upgrading.needs_upgrade(DataDirectory.look(path)[0]) == detached
     assert DataDirectory.look(path)[0].identity().from_first_release
     for metadata in map(of_value, (cluster.founding(), ledger_in(path).ring)):
-        assert (metadata.level, metadata.first_release_names) == (FEATURE_LEVEL_MIN, True)
+        assert (metadata.level, metadata.first_release_names) == (MIGRATING_LEVEL, True)
 
 
 def test_a_waiting_node_gets_an_id_that_it_can_prove(tmp_path):
@@ -310,14 +311,15 @@ def directory_at(path, level, metadata=None):
     return path
 
 
-@pytest.mark.parametrize("level", [1, 2, 3, 8])
-def test_earlier_releases_are_barred_until_the_node_has_migrated_its_store(tmp_path, level):
+@pytest.mark.parametrize("level", [1, 2, 3, 8, 9])
+def test_earlier_releases_are_barred_until_the_migration_is_complete(tmp_path, level):
     path = directory_at(tmp_path, level)
     before = read_cluster_file(path / "cluster.json")
-    assert (before.feature_level, before.new, before.conflicts) == (FEATURE_LEVEL_MIN, True, "lww")
+    assert (before.feature_level, before.new, before.conflicts) == (MIGRATING_LEVEL, True, "lww")
     assert "migrates" in next(examine(NodeConfiguration(data=str(path)))).text
     directory = DataDirectory.look(path)[0]
     upgrading.upgrade_directory(NodeConfiguration(data=str(path)), directory)
+    directory.require_level(MIGRATING_LEVEL)
     assert json.loads(directory.identity_path.read_text())["format"] == FEATURE_LEVEL_MAX
     assert upgrading.needs_upgrade(directory) and stored_cluster_file(path / "cluster.json") == before
     upgrade(path)
@@ -326,10 +328,11 @@ def test_earlier_releases_are_barred_until_the_node_has_migrated_its_store(tmp_p
 
 
 @pytest.mark.parametrize("start", ["member", "cluster", "join"])
-def test_no_node_starts_beside_a_lower_level(tmp_path, running, start):
-    path = directory_at(tmp_path / "n1", 2)
+@pytest.mark.parametrize("level", [2, 9])
+def test_no_node_starts_beside_a_lower_level(tmp_path, running, start, level):
+    path = directory_at(tmp_path / "n1", level)
     empty = {"cluster": {"cluster": str(path / "cluster.json")}, "join": {"join": [PEER]}}.get(start)
-    running[PEER] = 2
+    running[PEER] = level
     before = files_of(path)
     with pytest.raises(StartupError, match=UPGRADE_ADVICE):
         upgrade(tmp_path / "empty", name="n1", **empty) if empty else upgrade(path)

@@ -241,7 +241,7 @@ def with_versions(identity: Identity, lowest: int, highest: int) -> Identity:
 
 
 @pytest.mark.parametrize(
-    ("ours", "theirs", "agreed"), [((9, 9), (9, 10), 9), ((9, 10), (10, 11), 10), ((9, 12), (10, 11), 11)]
+    ("ours", "theirs", "agreed"), [((10, 10), (10, 11), 10), ((10, 11), (11, 12), 11), ((10, 13), (11, 12), 12)]
 )
 def test_both_sides_agree_on_the_highest_common_version(
     ours: tuple[int, int], theirs: tuple[int, int], agreed: int
@@ -264,11 +264,12 @@ def test_versions_too_far_apart_are_refused() -> None:
     [
         (2, (1, 1), False, False),
         (2, (1, 1), True, False),
-        (2, (2, 9), False, False),
-        (2, (2, 9), True, True),
-        (2, (9, 9), False, True),
+        (2, (9, 10), False, False),
+        (2, (9, 10), True, True),
+        (2, (9, 9), True, False),
+        (2, (10, 10), False, True),
         (CANDIDATE, (1, 1), False, False),
-        (CANDIDATE, (1, 9), False, True),
+        (CANDIDATE, (1, 10), False, True),
     ],
 )
 def test_a_peer_below_the_lowest_level_is_refused_unless_it_can_only_have_missed_the_raise(

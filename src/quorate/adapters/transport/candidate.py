@@ -20,6 +20,7 @@ from quorate.adapters.transport.candidate_proof import proof_of
 from quorate.adapters.transport.listener import TlsListener
 from quorate.adapters.transport.tls import PeerTls, channel_of, connect
 from quorate.base.errors import PeerError
+from quorate.base.feature_level import FIRST_LEVEL
 from quorate.base.limits import (
     CANDIDACY_TIMEOUT_MS,
     CLUSTER_ASK_TIMEOUT_MS,
@@ -28,7 +29,6 @@ from quorate.base.limits import (
     KIB,
     PEER_CONNECTIONS_MAX,
 )
-from quorate.compat.levels import FIRST_LEVEL
 from quorate.metadata import messages
 from quorate.metadata.messages import Candidacy, CandidacyReply
 from quorate.net.address import split_address

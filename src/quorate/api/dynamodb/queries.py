@@ -28,8 +28,6 @@ _BAD_START: Final = "The provided starting key is invalid"
 _SEGMENTS_MAX: Final = 1_000_000
 _INDEX_SEGMENTS_MAX: Final = 32
 """Each segment passes over all entries of an index. With more segments, reading a part of the table may cost less."""
-_INDEX_ORDER_LEVEL: Final = 10
-"""Below this feature level, a scan of an index has the order of the table, since any node may get its next page."""
 
 
 async def query(call: Call, request: Document) -> Document:
@@ -82,7 +80,7 @@ async def scan_page(
 ) -> reads.Page:
     """Read a page of a scan, or of one segment of it. A segment is a group of the ring's partitions."""
     session, node = call.session, call.catalog.node
-    if index is None or segment[1] > _INDEX_SEGMENTS_MAX or node.level() < _INDEX_ORDER_LEVEL:
+    if index is None or segment[1] > _INDEX_SEGMENTS_MAX:
         return await reads.read_page(session, reads.scan(session, table, segment, start), table, index, limit)
     if start is not None:
         partition = node.ring().partition_of_slot(check_tag(table.bucket, table.key_of(start)[1]))

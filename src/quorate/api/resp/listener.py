@@ -32,7 +32,7 @@ from quorate.base.ports import Cancellable, Clock, Scheduler
 from quorate.data.database import Database
 from quorate.interface.backups.backups import Backups
 from quorate.interface.notifications.messages import Changed
-from quorate.interface.notifications.protocol import LEVEL, SUBSCRIBES, TRACKS
+from quorate.interface.notifications.protocol import SUBSCRIBES, TRACKS
 from quorate.interface.reports.activity import Activity
 from quorate.interface.reports.command_log import CommandLog
 from quorate.interface.reports.compaction import Compactions
@@ -189,7 +189,7 @@ class RespListener:
 
     def ask(self, question: list[bytes], reply: Callable[[list[bytes] | Failure], None]) -> None:
         """Have the other nodes `answer` a question about their clients, if the cluster looks like one server."""
-        if self.as_redis and self.store.level() >= LEVEL:
+        if self.as_redis:
             self.store.notifications.ask(question, reply)
         else:
             reply([])

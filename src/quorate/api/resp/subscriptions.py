@@ -85,8 +85,6 @@ class Subscriptions:
         self._held_bytes = 0
         self.to_keyspace = 0
         """How many subscriptions are to keyspace notifications."""
-        self.notifying = False
-        """True while `notifications` is following the change feeds, below feature level 10."""
 
     def check_room(self, subscriber: Subscriber, kind: int, names: list[bytes]) -> None:
         """Raise `CallerError` if subscribing to these channels would exceed a limit."""

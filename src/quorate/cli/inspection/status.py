@@ -8,6 +8,7 @@ from typing import Any
 import click
 from rich.text import Text
 
+from quorate.base.feature_level import FIRST_LEVEL
 from quorate.base.keyspace import canonical_name
 from quorate.cli.common.options import bucket_bytes, key_bytes
 from quorate.cli.connections.link import Cluster, node_options
@@ -27,7 +28,6 @@ from quorate.cli.output.tables import (
     show_table,
     size_text,
 )
-from quorate.compat.levels import FIRST_LEVEL
 from quorate.interface.reports.documents import hints_document
 from quorate.metadata.workers import by_host
 

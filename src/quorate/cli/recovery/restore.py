@@ -22,7 +22,7 @@ from typing import Any, Final
 import click
 
 from quorate.base.errors import CallerError, Unavailable
-from quorate.base.feature_level import FEATURE_LEVEL_MIN
+from quorate.base.feature_level import FIRST_LEVEL, MIGRATING_LEVEL
 from quorate.base.keyspace import canonical_name, slot_of_name, split_name, split_storage_key
 from quorate.base.limits import (
     REQUEST_TIMEOUT_MAX_MS,
@@ -60,7 +60,6 @@ from quorate.cli.recovery.restored_properties import (
 )
 from quorate.cli.recovery.write_hold import buckets_to_hold, present_conflicts, writes_held
 from quorate.client.wire.protocol import Command, Safety, encode
-from quorate.compat.levels import FIRST_LEVEL
 from quorate.data.tables.table import DESCRIPTION_KEY
 from quorate.dynamo.ring.buckets import BucketSettings
 from quorate.interface.merged_backups import Source
@@ -201,9 +200,9 @@ class _Restore:
         """Return the cluster's members. Raises `CallerError` if its feature level is too low for this backup."""
         with self.cluster.link() as link:
             level = int(link.document("KV.STATUS").get("feature_level", FIRST_LEVEL))
-            if level < FEATURE_LEVEL_MIN:
+            if level < MIGRATING_LEVEL:
                 raise CallerError(
-                    f"the cluster has feature level {level}, and this version restores into level {FEATURE_LEVEL_MIN} "
+                    f"the cluster has feature level {level}, and this version restores into level {MIGRATING_LEVEL} "
                     "or above. Upgrade the cluster, or restore with the version that its nodes run"
                 )
             if level < self.backup.feature_level:

@@ -6,9 +6,9 @@ of them running keeps its directory as it is, and can be started with the old re
 1. Everything that can refuse the migration is checked, without writing.
 2. identity.json gets the newest format, so every earlier release refuses the directory while it is half migrated.
 3. A store of data format 1 is converted (`format_1`), and the cluster file is written with its migrated ring.
-4. The node opens its store, and migrates the ring and the vote there (`metadata.current_ring`, by
-   `compat.rings`).
-5. identity.json gets the level of that ring (`server.process`).
+4. The ring and the vote in the store are migrated to `MIGRATING_LEVEL` (`compat.rings`), and the node starts.
+5. A majority decides the next ring at `FEATURE_LEVEL_MIN`. Until then, `conflicts=none` buckets are unavailable.
+6. identity.json gets the level of that ring (`server.process`).
 
 Each step can be repeated. Until the last one, every start begins again with the first.
 """
@@ -30,8 +30,7 @@ from quorate.adapters.transport.candidate import hello_of
 from quorate.adapters.transport.candidate_proof import public_key
 from quorate.adapters.transport.tls import PeerTls
 from quorate.base.errors import CallerError, PeerError, StartupError
-from quorate.base.feature_level import FEATURE_LEVEL_MIN, UPGRADE_ADVICE
-from quorate.compat.levels import FIRST_LEVEL
+from quorate.base.feature_level import FEATURE_LEVEL_MIN, FIRST_LEVEL, UPGRADE_ADVICE
 from quorate.compat.rings import misread_buckets
 from quorate.compat.startup import format_1
 from quorate.metadata.plans.losses import listed
@@ -98,7 +97,7 @@ def _upgrade_member(configuration: NodeConfiguration, directory: DataDirectory, 
     identity = directory.identity()
     assert identity is not None
     log.info("migrating %s to feature level %d; earlier releases cannot open it", directory.path, FEATURE_LEVEL_MIN)
-    directory.bar_earlier_releases(identity if conversion is None else replace(identity, from_first_release=True))
+    directory.reassign(identity if conversion is None else replace(identity, from_first_release=True))
     if conversion is not None:
         format_1.convert(directory, conversion)
     elif (cluster := read_cluster_file(directory.cluster_path)) is not None:

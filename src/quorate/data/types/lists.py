@@ -24,7 +24,6 @@ from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically, read_modify_write
 from quorate.data.types import elements
 from quorate.dynamo.versions.record import Element, Elements
-from quorate.interface.store import Store
 from quorate.values.collections.members import Members
 from quorate.values.elements.changes import ASSIGN, REMOVE, Change
 from quorate.values.elements.elements import LIST, LIST_MIDDLE, values
@@ -35,7 +34,6 @@ LISTS_NEED: Final = "lists need"
 
 _PLACES_PER_MS: Final = 1 << 16
 _SEARCHED_FIRST: Final = 32
-_FRACTIONS_LEVEL: Final = 10
 _WHOLE_NAME_BYTES: Final = len(LIST) + 8
 _NAME_BYTES_MAX: Final = 256
 _DIGIT_BYTES: Final = 4
@@ -168,7 +166,7 @@ async def _inserted(session: Session, key: Key, at: int, value: bytes) -> list[C
     """Return the changes that give `value` the index `at`. If no place is free there, the elements on the
     shorter side move outwards by one."""
     members, size = await _open(session, key)
-    if 0 < at < size and cast(Store, session.database.store).level() >= _FRACTIONS_LEVEL:
+    if 0 < at < size:
         low, high = await _elements_in(session, members, range(at - 1, at + 1))
         if name := name_between(low.name, high.name):
             return [Change(ASSIGN, name, value)]

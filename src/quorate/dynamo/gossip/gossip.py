@@ -102,7 +102,7 @@ class GossipSyn(PeerMessage, frozen=True, tag=39):
     ring: RingRank
     sums: Annotated[bytes, msgspec.Meta(max_length=_SUMS.size)]
     wall_ms: Count = 0
-    """The sender's wall clock. Quorate 0.10 ignores this field, and does not send it."""
+    """The sender's wall clock."""
 
 
 class GossipDigest(PeerMessage, frozen=True, tag=40):

@@ -53,7 +53,7 @@ shortens the expiry, so that the shortened copy wins a merge."""
 EXPIRY_CHANGED: Final = 1 << 8
 """Added to `Sibling.kind` each time a client changes the expiry. Of two copies of a value, the higher `kind` wins."""
 HIDES_OLDER: Final = (0,)
-"""The `Sibling.deleted` of a value with `hides_older`. Written from feature level 10."""
+"""The `Sibling.deleted` of a value with `hides_older`."""
 KIND_MAX: Final = 1 << 62
 """An upper bound that no real value's `kind` reaches."""
 

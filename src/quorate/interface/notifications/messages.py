@@ -1,4 +1,4 @@
-"""The messages about changed keys, and the questions between Redis front ends. All need feature level 10."""
+"""The messages about changed keys, and the questions between Redis front ends."""
 
 from __future__ import annotations
 

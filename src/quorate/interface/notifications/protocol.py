@@ -9,9 +9,6 @@ from quorate.base.failure import Failure
 from quorate.interface.notifications.messages import Changed
 from quorate.metadata.redis_settings import RedisSettings
 
-LEVEL: Final = 10
-"""The feature level that notifications need."""
-NEEDS_LEVEL: Final = "this needs feature level 10. Upgrade all nodes, and run `quorate level raise`"
 TRACKS: Final = 1
 SUBSCRIBES: Final = 2
 """The bits of a node's *interest*: it has clients with CLIENT TRACKING, or subscribers to keyspace events."""

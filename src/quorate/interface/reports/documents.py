@@ -9,8 +9,8 @@ from typing import Any, Literal
 
 import msgspec
 
+from quorate.base.feature_level import FIRST_LEVEL
 from quorate.base.members import Member
-from quorate.compat.levels import FIRST_LEVEL
 from quorate.metadata.plans.losses import Loss
 from quorate.metadata.plans.risks import Risk
 

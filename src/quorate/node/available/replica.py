@@ -216,7 +216,7 @@ class ExtendedReplica(Replica):
         view = self._node.view
         if not view.serves:
             return False
-        return not (view.has_registers and view.bucket_of(key).serialised and self._storage.registers.doubts(key))
+        return not (view.has_registers and view.bucket_of(key).serialised and self._storage.registers.abstains(key))
 
     def awaits_sync(self, key: bytes) -> bool:
         return key in self._storage.registers.syncing

@@ -34,7 +34,7 @@ class KeyChanged(PeerMessage, frozen=True, tag=91):
 
 
 class KeyAwaited(PeerMessage, frozen=True, tag=92):
-    """Announces that the sender has a blocked pop on a key. Sent from level 10."""
+    """Announces that the sender has a blocked pop on a key."""
 
     bucket: Bucket
     key: Key
@@ -47,7 +47,7 @@ class WaitersServed(PeerMessage, frozen=True, tag=94):
 
 
 class AwaitWaiters(PeerMessage, frozen=True, tag=93):
-    """Ask a replica to reply when the blocked pops of `key` have tried its current version. Sent from level 10."""
+    """Ask a replica to reply when the blocked pops of `key` have tried its current version."""
 
     id: Count
     key: StorageKey

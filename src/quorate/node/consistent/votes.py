@@ -13,6 +13,9 @@ So the node *abstains* until two things have happened, in this order:
 A store that may have been restored from a backup also abstains, until its peers have ruled that out. If several
 replicas have lost their disks, they keep abstaining where they could show half a transaction
 (`node.consistent.transactions.emptied_check`). The founders of a new cluster have nothing to forget.
+
+A migrated node abstains until the members have decided a new ring version at `FEATURE_LEVEL_MIN`. Lower levels ran
+Paxos for each key, and only a new version makes the ballots of a group higher than those of the stored records.
 """
 
 from __future__ import annotations
@@ -22,9 +25,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.errors import StorageError
+from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import GROUPS_LEVEL
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.ports import Space
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.paxos.ledger import Memory
@@ -62,7 +65,6 @@ class RegisterVotes:
         """The newest ring version whose votes this node may have forgotten; None if it remembers all."""
         self._damaged: dict[int, bool] | None = None
         """The partitions to bootstrap again, if damaged records are the only reason to abstain. None means all."""
-        self._promises = storage.registers.promises
         self._tails = storage.tails
         self._withheld = storage.withheld
         self._emptied = storage.emptied
@@ -82,10 +84,11 @@ class RegisterVotes:
         self._may_be_new = lost_memory and next(engine.scan(Space.DATA, b"", _END), None) is None
         if self._may_be_new and self._ports.options.anti_entropy_interval_ms > 0:
             self._emptied.begin()
-        if lost_memory or engine.report.may_have_lost_writes or self._promises.damaged or self._tails.damaged:
+        if lost_memory or engine.report.may_have_lost_writes or self._tails.damaged:
             self._forget_all()
         elif self._forgotten is not None:
             self._check()
+        self._finish_migration()
 
     def forget(self) -> None:
         """Abstain on all registers, because this store has forgotten votes. Raises `StorageError`."""
@@ -97,7 +100,7 @@ class RegisterVotes:
         entries."""
         is_first, view = peer not in self._met, self._view
         self._met.add(peer)
-        if is_first and not state.empty and view.level >= GROUPS_LEVEL and view.has_registers:
+        if is_first and not state.empty and view.has_registers:
             self._may_be_new = False
             if self._has_founded:
                 self._has_founded = False
@@ -142,7 +145,8 @@ class RegisterVotes:
         return bool(partitions) and key[0] << 8 | key[1] in partitions and self._view.bucket_of(key).n > 1
 
     def _abstains_on_all(self) -> bool:
-        return (self._forgotten is not None and not self._is_new()) or self._rings.chain.doubted
+        has_forgotten = self._forgotten is not None and not self._is_new()
+        return has_forgotten or self._rings.chain.doubted or self._view.level < FEATURE_LEVEL_MIN
 
     def _has_forgotten(self) -> bool:
         return self._forgotten is not None
@@ -181,7 +185,7 @@ class RegisterVotes:
             self._note(version)
         elif version > self._forgotten:
             self._bootstrap.begin(self._damaged)
-            if self._damaged is None and self._view.level >= GROUPS_LEVEL:
+            if self._damaged is None:
                 self._tails.set_forgot(self._forgotten)
             self._note(None)
             log.info("this node will vote on keys of conflicts=none buckets again after it has bootstrapped")
@@ -202,10 +206,26 @@ class RegisterVotes:
 
         self._decisions.decide(_renewed, decided)
 
+    def _finish_migration(self) -> None:
+        """Propose the ring that ends a migration, whenever a majority is connected, until one is decided."""
+        if self._view.level >= FEATURE_LEVEL_MIN:
+            return
+        self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._finish_migration)
+        voters = self._rings.chain.ring.voters
+        connected = [voter for voter in voters if voter == self._ports.number or self._peers.connected(voter)]
+        if self._view.serves and 2 * len(connected) > len(voters) and not self._decisions.deciding:
+            self._decisions.decide(_migrated, lambda failure: None)
+
     def _on_renewal(self, member: int, message: Renewal, age_ms: float) -> None:
         """Propose a new ring version for a member that abstains until there is one."""
         if message.ring_version == self._view.version and not self._decisions.deciding:
             self._decisions.decide(_renewed, lambda failure: None)
+
+
+def _migrated(present: ClusterMetadata) -> ClusterMetadata:
+    if present.level >= FEATURE_LEVEL_MIN:
+        raise CallerError("another member has completed the migration")
+    return present.next_version().at_level(FEATURE_LEVEL_MIN)
 
 
 def _renewed(present: ClusterMetadata) -> ClusterMetadata:

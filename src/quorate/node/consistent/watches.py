@@ -23,7 +23,6 @@ from typing import Final, NamedTuple
 
 from quorate.base import limits
 from quorate.base.errors import Overloaded, StorageError
-from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.keyspace import storage_key
 from quorate.dynamo.gossip.answers import answer
 from quorate.dynamo.versions.record_types import Context, VersionVector
@@ -108,7 +107,7 @@ class Watches:
 
     def _announce(self, key: KeyName) -> None:
         node = self._node
-        if node.view.level > FEATURE_LEVEL_MIN and not (key in self._awaited and self._age_ms(key) < _KEPT_MS):
+        if not (key in self._awaited and self._age_ms(key) < _KEPT_MS):
             message = KeyAwaited(*key)
             self._on_awaited(node.ports.number, message, 0.0)
             for member in filter(node.peers.connected, node.view.other_numbers):

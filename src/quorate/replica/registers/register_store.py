@@ -1,9 +1,7 @@
-"""A Paxos acceptor's storage: the *registers* (`conflicts=none` records) that it has accepted, and its `promises`.
+"""This node's *registers*: the records of `conflicts=none` keys.
 
-The local copy *is a vote* if it counts towards a majority. Copies also arrive by repair and transfer, and are stored if
-their ballot is higher. Such a copy is not a vote while this node has promised a still higher ballot: that ballot's
-proposer has not seen the copy, and may replace it. A node that may have forgotten votes *abstains*
-(`node.consistent.votes`).
+Records come from a group's tail, or by repair and transfer, and are stored if their ballot is higher. A node that may
+have lost some *abstains*: its copies do not count towards a majority (`node.consistent.votes`).
 """
 
 from __future__ import annotations
@@ -13,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.errors import DamagedRecord
 from quorate.base.limits import KIB, MIB
 from quorate.base.ports import Engine
 from quorate.dynamo.store.records import CommitCallback, RecordStore
@@ -22,12 +20,11 @@ from quorate.dynamo.versions.record import Record, VersionVector
 from quorate.metadata.view import NodeView
 from quorate.net.messages import ABSENT_DIGEST
 from quorate.replica.pages.store import PageStore
-from quorate.replica.registers.promises import Promises
 from quorate.replica.registers.traced_buckets import TracedBuckets
 from quorate.replica.retries.recent_operations import RecentOperations
 from quorate.storage.commit_queue import CommitQueue
 from quorate.values.intent_types import Pending
-from quorate.values.registers.register_types import NO_BALLOT, Ballot, Register
+from quorate.values.registers.register_types import NO_BALLOT, Register
 from quorate.values.registers.registers import (
     decode_register,
     is_later,
@@ -52,10 +49,6 @@ class Held:
         self.body = body
         self.ballot = NO_BALLOT if register is None else register.ballot
 
-    def marker_for(self, base: Record | None) -> int:
-        """The marker for a write that builds on `base`, the key's latest value among a majority."""
-        return self.marker if base is self.register else marker_after(self, {} if base is None else base.clock)
-
 
 _NOTHING: Final = Held(None, 0, ABSENT_DIGEST, b"")
 _DECODED_BYTES_MAX: Final = 8 * KIB
@@ -66,7 +59,7 @@ _DECODED_ENTRY_BYTES: Final = 512
 
 
 class RegisterStore:
-    """Reads and writes this node's registers, and tracks their promises, pending syncs and open transactions."""
+    """Reads and writes this node's registers, and tracks their pending syncs and open transactions."""
 
     def __init__(
         self,
@@ -87,7 +80,6 @@ class RegisterStore:
         self._decoded: dict[bytes, tuple[bytes, Register]] = {}
         """Storage key → a recent register, encoded and decoded. A transaction's second write of a key finds it here."""
         self._decoded_bytes = 0
-        self.promises = Promises(engine, commits)
         self.traced = TracedBuckets(engine, commits, view)
         self.syncing: dict[bytes, int] = {}
         """Storage key → how many of its writes await a sync. Reads of the key wait, as a power cut could undo these
@@ -166,54 +158,24 @@ class RegisterStore:
         self._decoded_bytes += len(body) + (len(key) + _DECODED_ENTRY_BYTES if known is None else -len(known[0]))
         self._decoded[key] = (body, register)
 
-    def promised(self, key: bytes, held: Held) -> Ballot:
-        """Return the highest ballot that this node has promised or accepted for the key."""
-        accepted = self.promises.removed if held.ballot == NO_BALLOT else held.ballot
-        return max(accepted, self.promises.given.get(key, NO_BALLOT))
-
-    def votes(self, key: bytes, held: Held) -> bool:
-        """True if the local copy counts as a vote: the node does not abstain, and has promised no higher ballot."""
-        given = self.promises.given.get(key) if self.promises.given else None
-        return (given is None or given <= held.ballot) and not self.abstains(key)
-
-    def doubts(self, key: bytes) -> bool:
-        """True if the local copy of `key` must not count towards a majority. Like `not votes()`, but usually reads no
-        record."""
-        if self.abstains(key):
-            return True
-        try:
-            return key in self.promises.given and not self.votes(key, self.held(key))
-        except StorageError:
-            return True
-
     def remove(self, key: bytes, digest: int, callback: CommitCallback, argument: Any) -> bool:
-        """Remove a record if it has this digest. Its ballot is remembered, so that the key's next write gets a higher
-        one."""
+        """Remove a record if it has this digest."""
         held = self.held(key)
         if held.digest == digest:
-            self.promises.on_removed(held.ballot)
             self._recent.note_unlisted(key, operations_of(held.register))
         return self._records.remove(key, digest, callback, argument)
-
-    def promise(self, key: bytes, ballot: Ballot, synced: bool, callback: CommitCallback, argument: Any) -> None:
-        """Promise to accept no lower ballot, and then call `callback(argument, durable)`. Raises `Overloaded`."""
-        self.promises.give(key, ballot)
-        self._commits.wait(synced, callback, argument)
 
     def write(
         self,
         key: bytes,
         body: bytes,
-        ballot: Ballot,
         held: Held,
         marker: int,
         synced: bool,
         callback: CommitCallback,
         argument: Any,
     ) -> None:
-        """Replace the local copy with `body`, then call `callback(argument, durable)`. `ballot` is not checked."""
-        if self.promises.given:
-            self.promises.keep(key, ballot)
+        """Replace the local copy with `body`, then call `callback(argument, durable)`."""
         self.note_pending(key, body)
         if synced:
             self.syncing[key] = self.syncing.get(key, 0) + 1
@@ -245,10 +207,6 @@ class RegisterStore:
         recognised."""
         self._recent.note_register(key, operations_of(held.register), register, operations_of(register))
 
-    def syncs_step(self, asked: bool) -> bool:
-        """True if a transaction step has `asked` for a disk sync, and `sync_transactions` is on."""
-        return asked and self.syncs_transactions
-
     def syncs_commit(self, key: bytes, held: Held, pending: Pending | None) -> bool:
         """True if a write needs a sync, because `pending` holds a multi-key transaction's commit that is not yet on
         disk.
@@ -267,19 +225,6 @@ class RegisterStore:
     def syncs_copy(self, body: bytes) -> bool:
         """True if a copy from repair, transfer or restore needs a sync, because transactions have written its key."""
         return self.syncs_transactions and (trace_in(body) != 0 or may_have_pending(body))
-
-    def when_synced(self, key: bytes, callback: CommitCallback, argument: Any) -> None:
-        """Call `callback(argument, durable)` once no write of the key is waiting for a sync, which may be
-        immediately."""
-        if key in self.syncing:
-            self._commits.wait(True, callback, argument)
-        else:
-            callback(argument, True)
-
-    def sync(self, key: bytes, callback: CommitCallback, argument: Any) -> None:
-        """Sync a key that was just written without a sync, and then call `callback(argument, durable)`."""
-        self.syncing[key] = self.syncing.get(key, 0) + 1
-        self._commits.wait(True, self._on_synced, (key, callback, argument))
 
     def _on_synced(self, write: tuple[bytes, CommitCallback, Any], durable: bool) -> None:
         key, callback, argument = write
@@ -308,10 +253,8 @@ class RegisterStore:
         elif held.body == body or (held.register is not None and not is_later(theirs, held.register)):
             self._commits.wait(synced, callback, argument)
         else:
-            if theirs.ballot == NO_BALLOT:
-                self.promises.on_removed(held.ballot)
             self.note_operations(key, held, theirs)
-            self.write(key, body, theirs.ballot, held, marker_after(held, theirs.clock), synced, callback, argument)
+            self.write(key, body, held, marker_after(held, theirs.clock), synced, callback, argument)
 
 
 def marker_after(held: Held, clock: VersionVector) -> int:

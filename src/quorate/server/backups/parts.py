@@ -26,9 +26,10 @@ import msgspec
 from xxhash import xxh3_128
 
 from quorate.base.errors import CallerError, NewerFormat, StartupError
+from quorate.base.feature_level import FIRST_LEVEL
 from quorate.base.limits import MIB
 from quorate.base.ports import Space
-from quorate.compat.levels import FIRST_LEVEL, may_lack_traces
+from quorate.compat.levels import may_lack_traces
 from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.backups.coverage import straddles_conversion, uncovered_partitions
 from quorate.metadata.contents import ClusterMetadata

@@ -18,6 +18,7 @@ from quorate import __version__
 from quorate.adapters.runtime.system import LoopScheduler
 from quorate.base.errors import CallerError, QuorateError, StartupError
 from quorate.base.failure import Failure
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.reports.activity import LastBackup
 from quorate.interface.store import Admin
@@ -264,7 +265,7 @@ class BackupService:
             # Read the epochs after the copy, so that the bound covers everything in it.
             epochs=node.storage.epochs.reserved,
             files=files,
-            feature_level=node.view.metadata.level,
+            feature_level=max(node.view.level, FEATURE_LEVEL_MIN),
             users=written.users,
             traces=msgspec.msgpack.encode(written.traces).hex(),
         )

@@ -22,11 +22,10 @@ from pathlib import Path
 import msgspec
 
 from quorate.base.errors import CallerError, PeerError, StartupError
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FIRST_LEVEL, MIGRATING_LEVEL
 from quorate.base.limits import GRACE_DEFAULT_MS, PARTITIONS_DEFAULT
 from quorate.base.members import Member
 from quorate.compat.format_1.ring import converted_ring, founding_ring
-from quorate.compat.levels import FIRST_LEVEL
 from quorate.compat.rings import first_ring, migrated_ring
 from quorate.dynamo.ring.buckets import BucketSettings, BucketTable, Conflicts, PlacementMode, copies_for
 from quorate.dynamo.ring.ring import Ring
@@ -81,7 +80,7 @@ class ClusterFile(msgspec.Struct, frozen=True):
     conflicts: Conflicts | msgspec.UnsetType = msgspec.UNSET
     """The default kind of bucket in the ring of a new cluster. Later rings carry it in `decided`."""
     placement: PlacementMode | msgspec.UnsetType = msgspec.UNSET
-    """The default placement in the ring of a new cluster. It needs feature level 10."""
+    """The default placement in the ring of a new cluster."""
     as_redis: bool | msgspec.UnsetType = msgspec.UNSET
     """True if a new cluster presents itself as one Redis server."""
 
@@ -219,7 +218,7 @@ def read_cluster_file(path: Path, secret: str = "") -> ClusterFile | None:
     # A file that was copied by hand may be readable by others, so make it private again.
     if path.stat().st_mode & 0o077 and os.access(path, os.W_OK):
         path.chmod(_PRIVATE)
-    return cluster if cluster.feature_level >= FEATURE_LEVEL_MIN else _migrated(path, cluster, secret)
+    return cluster if cluster.feature_level >= MIGRATING_LEVEL else _migrated(path, cluster, secret)
 
 
 def stored_cluster_file(path: Path) -> ClusterFile | None:

@@ -20,7 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, PeerError, StartupError
-from quorate.base.feature_level import FEATURE_LEVEL_MIN
+from quorate.base.feature_level import MIGRATING_LEVEL
 from quorate.base.ports import Space
 from quorate.compat.rings import migrated_ring
 from quorate.compat.startup.upgrading import upgrade_directory
@@ -62,8 +62,7 @@ def detach(path: Path, name: str, peers: Mapping[str, str]) -> Identity:
         if cluster.cluster_id != cluster_id:
             converted = cluster.renewed(of_another_cluster(cluster.founding(), cluster_id, peers))
             write_cluster_file(directory.cluster_path, replace(converted, addresses=None, copy_of=origin))
-        # Record at least the oldest supported level, which completes the migration of an older directory.
-        level = max(identity.feature_level, FEATURE_LEVEL_MIN)
+        level = max(identity.feature_level, MIGRATING_LEVEL)
         identity = replace(identity, cluster_id=cluster_id, feature_level=level)
         directory.reassign(identity)
         return identity

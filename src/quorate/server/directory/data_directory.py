@@ -37,8 +37,7 @@ from quorate._platform import sync_file
 from quorate.adapters.storage.atomic_files import sync_directory
 from quorate.adapters.storage.shutdown_marker import refuse_newer_marker
 from quorate.base.errors import NewerFormat, StartupError
-from quorate.base.feature_level import FEATURE_LEVEL_MAX
-from quorate.compat.levels import FIRST_LEVEL
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, FIRST_LEVEL
 from quorate.server.directory.json_files import failing_as, read_as, reason, write_document
 
 RETIRED_NAME = "retired.json"
@@ -183,8 +182,9 @@ class DataDirectory:
         self.candidate_path.unlink(missing_ok=True)
 
     def reassign(self, identity: Identity) -> None:
-        """Replace the identity of this copied directory with that of another cluster. Raises `StartupError`."""
-        self._write(self.identity_path, identity, identity.feature_level)
+        """Store `identity`. Until its migration is complete, no earlier release can read it. Raises `StartupError`."""
+        level = identity.feature_level
+        self._write(self.identity_path, identity, level if level >= FEATURE_LEVEL_MIN else FEATURE_LEVEL_MAX)
 
     def require_level(self, level: int) -> None:
         """Make programs below this feature level refuse the directory. Raises `StartupError`."""
@@ -193,10 +193,6 @@ class DataDirectory:
             raise StartupError(f"{self.identity_path} has disappeared")
         if level > identity.feature_level:
             self.reassign(msgspec.structs.replace(identity, feature_level=level))
-
-    def bar_earlier_releases(self, identity: Identity) -> None:
-        """Store `identity` in a format that no earlier release reads, until `require_level` ends the migration."""
-        self._write(self.identity_path, identity, FEATURE_LEVEL_MAX)
 
     def candidate(self) -> Candidate | None:
         """Return the stored identity of a node that is waiting to join, or None. Raises `StartupError` if it is

@@ -18,8 +18,7 @@ from xxhash import xxh3_64_hexdigest
 
 from quorate.adapters.storage.atomic_files import replace_file
 from quorate.base.errors import NewerFormat, QuorateError, StartupError
-from quorate.base.feature_level import FEATURE_LEVEL_MAX
-from quorate.compat.levels import FIRST_LEVEL
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FIRST_LEVEL
 
 DOCUMENT_BYTES_MAX = 16 * 1024 * 1024
 _CHECKSUM = "checksum"

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate._process import collect_young_objects
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.limits import RECONNECT_DELAY_MAX_MS
 from quorate.interface.store import Store
 from quorate.node.node import Node
@@ -59,8 +60,12 @@ async def wait_for_peers(node: Store, stopping: asyncio.Event, wait_s: float = W
 
     Members with a higher number dial it, and pause between their attempts. Until they have, it would act as one side of
     a partition: it would write to fallbacks, answer an increment from an empty value, and refuse `conflicts=none` keys.
+    A migrating node refuses those keys too, so it waits as long again for the migration to end.
     """
     loop, peers = asyncio.get_running_loop(), awaited_peers(node)
     ends_s = loop.time() + wait_s
     while not all(map(node.reachable, peers)) and not stopping.is_set() and loop.time() < ends_s:  # noqa: ASYNC110
+        await asyncio.sleep(_POLL_S)
+    ends_s = loop.time() + wait_s
+    while node.level() < FEATURE_LEVEL_MIN and not stopping.is_set() and loop.time() < ends_s:  # noqa: ASYNC110
         await asyncio.sleep(_POLL_S)

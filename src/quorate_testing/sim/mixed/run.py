@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
-from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.metadata.placement.regions import regions_of
@@ -341,9 +340,7 @@ class MixedSimulation:
     def _shop_in_a_partition(self) -> None:
         cluster, numbers = self.cluster, self.cluster.present()
         fits = len(numbers) > 3 and not cluster.layout.regions and "partition" in self.options.faults
-        act = (
-            self._act("s1", "fault", 1.0) if fits and cluster.rings.newest.metadata.level > FEATURE_LEVEL_MIN else None
-        )
+        act = self._act("s1", "fault", 1.0) if fits else None
         if act is None:
             return
         rng = act.rng

@@ -167,9 +167,8 @@ def test_items_that_move_backwards_during_a_page_are_sorted_in_and_never_skipped
     assert (pages[0], "".join(pages)) == (first_page, "450123")
 
 
-@pytest.mark.parametrize("level", [9, 10])
-def test_a_scan_of_an_index_lists_only_its_entries_once_all_nodes_can(level: int) -> None:
-    cluster = TableCluster(level=level)
+def test_a_scan_of_an_index_lists_only_its_entries() -> None:
+    cluster = TableCluster()
     cluster.create({"pk": "S", "sk": "N", "g": "S", "r": "N"}, **INDEXES)
     for number in range(8):
         cluster.ask(
@@ -180,7 +179,7 @@ def test_a_scan_of_an_index_lists_only_its_entries_once_all_nodes_can(level: int
     cluster.sent.clear()
     for name in ("local", "global"):
         assert sorted(one["pk"]["S"] for one in cluster.items(IndexName=name, Limit=3)) == list("1357")
-    assert any(isinstance(message, Scan) for _, _, message in cluster.sent) == (level == 9)
+    assert not any(isinstance(message, Scan) for _, _, message in cluster.sent)
 
 
 @pytest.mark.parametrize("source", [{}, {"IndexName": "by_rest"}], ids=["table", "index"])

@@ -7,7 +7,6 @@ from random import Random
 
 import pytest
 
-from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.dynamo.versions.record import decode_record
 from quorate.values.pages.layout import paged_in
 from tests.unit.isolated_sessions import Client, Clients
@@ -138,13 +137,6 @@ def test_other_buckets_refuse_ttls_of_fields(size):
     ]:
         assert "conflicts=none" in client.call(*command)
     assert (client.call("HLEN", "b:k"), expiries(client, "plain:k")) == (size, {b"f": (b"v", -1)})
-
-
-def test_ttls_of_fields_need_the_new_level():
-    client = Clients(level=FEATURE_LEVEL_MIN).client()
-    client.call("HSET", "b:k", "f", "v")
-    assert "quorate level raise" in client.call("HEXPIRE", "b:k", 1, "FIELDS", 1, "f")
-    assert client.call("HGETDEL", "b:k", "FIELDS", 1, "f") == [b"v"]
 
 
 @pytest.mark.extended

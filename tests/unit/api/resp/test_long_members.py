@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.limits import ELEMENT_NAME_BYTES_MAX, SHORT_NAME_BYTES_MAX
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.values.collections import partial_records
@@ -28,10 +27,8 @@ def test_many_long_members_make_no_huge_page(bucket, monkeypatch):
 
 
 @pytest.mark.parametrize("write", [("SADD", "k"), ("ZADD", "k", 1), ("ZINCRBY", "k", 1), ("HSET", "k")], ids=str)
-def test_long_members_need_the_new_level(write):
-    old, new = Clients(level=FEATURE_LEVEL_MIN).client(), Clients().client()
+def test_members_have_a_maximum_size(write):
+    client = Clients().client()
     value = ("v",) if write[0] == "HSET" else ()
-    assert "level raise" in old.call(*write, b"m" * (SHORT_NAME_BYTES_MAX + 1), *value)
-    assert int(old.call(*write, b"m" * SHORT_NAME_BYTES_MAX, *value)) == 1
-    assert "at most" in new.call(*write, b"m" * (ELEMENT_NAME_BYTES_MAX + 1), *value)
-    assert int(new.call(*write, b"m" * ELEMENT_NAME_BYTES_MAX, *value)) == 1
+    assert "at most" in client.call(*write, b"m" * (ELEMENT_NAME_BYTES_MAX + 1), *value)
+    assert int(client.call(*write, b"m" * ELEMENT_NAME_BYTES_MAX, *value)) == 1

@@ -130,9 +130,3 @@ def test_the_setting_applies_to_all_nodes_and_is_checked() -> None:
     for wrong in ("notify-keyspace-events En", "notify-keyspace-events E slowlog-max-len 1", "as_redis maybe"):
         assert client.call(f"CONFIG SET {wrong}").word == "ERR"
     assert client.call("CONFIG GET notify-*")[1] == b"AKE"
-
-
-def test_new_features_are_refused_beside_nodes_of_the_last_release() -> None:
-    client = Servers(level=9).client(1)
-    for line in ("CONFIG SET notify-keyspace-events KEA", "CONFIG SET as_redis yes", "CLIENT TRACKING ON"):
-        assert "quorate level raise" in client.call(line).message

@@ -34,7 +34,7 @@ def test_a_list_with_inserts_behaves_like_any_other(
 ) -> None:
     monkeypatch.setattr(lists, "_NAME_BYTES_MAX", name_bytes_max)
     monkeypatch.setattr(lists, "_STEP_MAX", 1)
-    rng, redis, model = random.Random(2), client(cluster_of("none", 1, level=level), 1), ["a", "b", "c", "d"]
+    rng, redis, model = random.Random(2), client(cluster_of("none", 1), 1), ["a", "b", "c", "d"]
     redis.call("RPUSH", "b:l", *model)
     for number in range(40):
         at, after = rng.randrange(len(model)), rng.random() < 0.5
@@ -51,9 +51,8 @@ def test_a_list_with_inserts_behaves_like_any_other(
         assert redis.call("LRANGE", key, 0, -1) == [value.encode() for value in model]
 
 
-@pytest.mark.parametrize("level", [9, 10])
-def test_only_beside_the_previous_release_an_insert_moves_elements(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    redis = client(cluster_of("none", 1, level=level), 1)
+def test_an_insert_moves_no_elements(monkeypatch: pytest.MonkeyPatch) -> None:
+    redis = client(cluster_of("none", 1), 1)
     redis.call("RPUSH", "b:l", *range(30))
     monkeypatch.setattr(lists, "ELEMENTS_MAX", 10)
-    assert (redis.call("LINSERT", "b:l", "AFTER", 15, "new") == 31) == (level == 10)
+    assert redis.call("LINSERT", "b:l", "AFTER", 15, "new") == 31

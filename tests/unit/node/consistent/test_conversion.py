@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.base.keyspace import storage_key
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.requests import GetRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
@@ -17,7 +16,6 @@ from quorate.node.available.plain.replacing import begin_second_round
 from quorate.node.queries.listing.messages import ScanReply
 from quorate.values.elements.changes import ADD, IF_ABSENT, Change
 from quorate.values.elements.elements import COUNTER
-from quorate.values.registers.register_types import Ballot
 from quorate.values.registers.registers import decode_register, joined
 from quorate.values.requests import PutRequest
 from tests.unit.conversion_cluster import ConversionCluster, beside_a_plan
@@ -134,9 +132,7 @@ def test_a_second_round_that_comes_too_late_writes_nothing() -> None:
 def test_no_condition_is_ignored_when_the_bucket_gets_conflicts_while_requests_wait() -> None:
     cluster = LossyCluster(3)
     first, second, third = cluster.preference_list(b"k")[0]
-    put(cluster, first, b"1")
-    cluster.world.run(50)
-    cluster.deaf = {second, third}
+    cluster.deaf = {first, second, third}
     answers: list[Any] = []
     cluster.nodes[first].put(PutRequest(b"b", b"k", b"2", timeout_ms=300), lambda result: None)
     cluster.world.run(5)
@@ -164,14 +160,3 @@ def test_a_write_that_meets_the_switch_names_it_as_the_cause(number: int) -> Non
     cluster.world.run(3_000)
     causes = {answer.message for answer in answers if isinstance(answer, Failure)}
     assert causes and all("always writable" in cause for cause in causes), causes
-
-
-def test_promises_end_with_the_property() -> None:
-    cluster = SmallCluster()
-    configure(cluster, 1, conflicts="none")
-    promises = cluster.nodes[1].storage.registers.promises
-    version = cluster.nodes[1].view.version
-    promises.give(storage_key(0, b"b", b"k"), Ballot(version, 7))
-    configure(cluster, 1, conflicts="lww")
-    cluster.world.run(20_000)
-    assert not promises.given

@@ -14,48 +14,9 @@ from quorate.values.registers.register_types import NO_BALLOT
 from quorate.values.registers.register_values import RegisterValue
 from quorate.values.registers.registers import CLOCK_ENTRIES_MAX, decode_register, encode_register
 from quorate.values.requests import PutRequest
-from tests.unit.register_cluster import LossyCluster, promise, put, value
+from tests.unit.register_cluster import LossyCluster, put, value
 from tests.unit.small_cluster import SmallCluster
 from tests.unit.small_machine import Ports, World
-
-
-def test_a_write_is_done_once_whichever_of_its_proposals_is_found() -> None:
-    cluster = LossyCluster(5)
-    first, second, third, fourth, fifth = cluster.preference_list(b"k")[0]
-    cluster.increment(first)
-    cluster.world.run(50)
-    cluster.heard = {first, third}
-    answers = cluster.increment(first)
-    cluster.world.run(50)  # Its first proposal is at two replicas of five.
-    cluster.silent = {first, second}
-    cluster.heard = {second, fourth, fifth}
-    cluster.increment(second, 100)
-    cluster.world.run(200)
-    cluster.heard = {first, second, fourth}
-    cluster.interrupt(first)
-    cluster.world.run(500)  # Its second one builds on what only the second replica has, and does not leave.
-    cluster.kill(second)
-    cluster.heard = {third, fourth, fifth}
-    assert not answers
-    later = cluster.increment(third)
-    cluster.world.run(2_000)
-    assert [answer.outcomes for answer in later] == [(3,)], "it builds on the first proposal"
-    cluster.silent = set()
-    cluster.heard = {first, third, fourth, fifth}
-    cluster.interrupt(first)
-    cluster.world.run(1_000)
-    assert [answer.outcomes for answer in answers] == [(2,)]
-    assert value(cluster, third) == [b"3"]
-
-
-def test_a_proposer_that_has_forgotten_its_votes_does_not_count_its_own_synced_copy() -> None:
-    cluster = LossyCluster(3, durability="fsync")
-    first, _, third = cluster.preference_list(b"k")[0]
-    cluster.nodes[first].storage.registers.abstains = lambda key: True
-    assert put(cluster, first, b"1").done
-    cluster.deaf = {third}
-    result = put(cluster, first, b"2", timeout_ms=500)
-    assert isinstance(result, Failure), "only one replica has accepted it, and can be relied on to remember"
 
 
 def test_what_a_loss_of_power_may_take_back_is_shown_to_nobody() -> None:
@@ -104,15 +65,3 @@ def test_a_damaged_note_that_votes_were_forgotten_is_believed() -> None:
         cluster.come_back(3)
         cluster.world.run(10_000)
         assert (cluster.nodes[3].view.version > version) == is_believed, "the ring gets another version, and it votes"
-
-
-def test_a_node_whose_clock_is_ahead_ends_no_lifetime_when_it_ends_a_promise() -> None:
-    cluster = LossyCluster(3)
-    first, _, third = cluster.preference_list(b"k")[0]
-    put(cluster, first, b"1", ttl_ms=60_000)
-    cluster.world.run(50)
-    cluster.ports[third].skew_ms = 120_000
-    store = promise(cluster, third)
-    cluster.world.run(15_000)
-    assert not store.promises.given
-    assert value(cluster, first) == [b"1"]

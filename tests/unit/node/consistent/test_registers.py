@@ -7,21 +7,19 @@ from typing import Any
 
 import pytest
 
-from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import REGISTER_OPERATIONS_MAX
-from quorate.base.ports import Space
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record_types import Context
 from quorate.interface.store import Admin, KeysRequest
+from quorate.replica.registers.messages import Prepare
 from quorate.values.elements.changes import ADD, ASSIGN, IF_ABSENT, IF_PRESENT, IF_UNCHANGED, Change
 from quorate.values.elements.elements import COUNTER, HASH
 from quorate.values.registers import registers
 from quorate.values.requests import PutRequest
-from tests.planted_bugs import caught
-from tests.unit.exchange_cluster import damage, stored_key
-from tests.unit.register_cluster import promise, put, value
+from tests.unit.exchange_cluster import damage
+from tests.unit.register_cluster import put, value
 from tests.unit.small_cluster import SmallCluster
 
 SERIALISED = BucketProperties(conflicts="none", strict=True)
@@ -40,14 +38,14 @@ def test_each_put_replaces_the_last_whoever_coordinates() -> None:
 
 
 def test_a_put_takes_one_round_trip_and_a_get_too() -> None:
-    cluster = a_cluster(level=9)
+    cluster = a_cluster()
     first = cluster.preference_list(b"k")[0][0]
     put(cluster, first, b"1")
     cluster.world.run(50)
     cluster.sent.clear()
     put(cluster, first, b"2")
-    cluster.world.run(50)
-    assert [type(message).__name__ for _, _, message in cluster.sent] == ["RegisterAccept"] * 2 + ["RegisterReply"] * 2
+    assert [type(message).__name__ for _, _, message in cluster.sent] == ["Accept", "Accepted"]
+    cluster.apply_tails()
     cluster.sent.clear()
     assert value(cluster, first) == [b"2"]
     assert [type(message).__name__ for _, _, message in cluster.sent] == ["Read", "ReadReply"]
@@ -248,105 +246,16 @@ def test_a_replica_that_has_forgotten_votes_again_when_it_has_learned(loss: str,
     assert value(cluster, first) == [b"new"] and put(cluster, first, b"newer").done
 
 
-@pytest.mark.sample(1)
-@pytest.mark.parametrize("before", [b"old", b""])
-def test_an_interrupted_write_is_ended(before: bytes) -> None:
-    cluster = a_cluster(level=9)
-    first, second, third = cluster.preference_list(b"k")[0]
-    if before:
-        put(cluster, second, before)
-        cluster.world.run(50)
-    cluster.kill(first)
-    cluster.come_back(first)
-    cluster.world.run(1_000)
-    cluster.nodes[first].put(PutRequest(b"b", b"k", b"new"), lambda result: None)
-    cluster.world.run(1)
-    assert all(cluster.nodes[node].storage.registers.promises.given for node in (second, third))
-    cluster.kill(first)
-    cluster.world.run(15_000)
-    for node in (second, third):
-        assert not cluster.nodes[node].storage.registers.promises.given
-        assert value(cluster, node) == ([before] if before else [])
-
-
-def test_a_promise_that_only_one_replica_has_given_is_ended() -> None:
-    cluster = a_cluster(level=9)
-    first, _, third = cluster.preference_list(b"k")[0]
-    put(cluster, first, b"1")
-    store = promise(cluster, third)
-    put(cluster, first, b"2")
-    cluster.world.run(15_000)
-    assert not store.promises.given
-    put(cluster, first, b"3")
-    cluster.world.run(50)
-    bodies = [cluster.nodes[node].storage.registers.held(stored_key(cluster, b"k")).body for node in (first, third)]
-    assert bodies[0] == bodies[1]
-
-
-def test_a_replica_whose_disk_fails_does_not_vote(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_term_ends_with_the_version_of_its_ring() -> None:
     cluster = a_cluster()
-    first, _, third = cluster.preference_list(b"k")[0]
-    put(cluster, first, b"1")
-    cluster.world.run(50)
-    store = promise(cluster, third)
-    cluster.world.run(50)
-    cluster.nodes[third].storage.cache.clear()
-
-    def failing(space: Space, key: bytes) -> bytes | None:
-        raise StorageError("EIO")
-
-    monkeypatch.setattr(cluster.engines[third], "get", failing)
-    assert store.doubts(stored_key(cluster, b"k"))
-
-
-def test_a_promise_outlives_its_process() -> None:
-    cluster = a_cluster(level=9)
-    third = cluster.preference_list(b"k")[0][2]
-    given = promise(cluster, third).promises.given
-    cluster.world.run(50)
-    cluster.kill(third)
-    cluster.come_back(third)
-    assert given and cluster.nodes[third].storage.registers.promises.given == given
-
-
-@pytest.mark.sources
-def test_a_forgotten_promise_is_caught() -> None:
-    with caught("promises-on-registers-are-forgotten-at-a-restart"):
-        test_a_promise_outlives_its_process()
-
-
-def test_a_copy_that_came_by_repair_after_a_promise_is_no_vote() -> None:
-    cluster = a_cluster(level=9)
-    first, _, third = cluster.preference_list(b"k")[0]
-    cluster.cut(first, third)
-    put(cluster, first, b"1")
-    key = stored_key(cluster, b"k")
-    store = promise(cluster, third)
-    store.learn(key, cluster.nodes[first].storage.registers.held(key).body, False, lambda *answer: None, None)
-    assert store.held(key).register is not None and store.doubts(key)
-
-
-@pytest.mark.sources
-def test_a_repaired_copy_that_votes_is_caught() -> None:
-    with caught("a-repaired-copy-counts-as-a-vote"):
-        test_a_copy_that_came_by_repair_after_a_promise_is_no_vote()
-
-
-def test_a_round_ends_with_the_version_of_its_ring() -> None:
-    cluster = a_cluster(level=9)
     first = cluster.preference_list(b"k")[0][0]
     put(cluster, first, b"1")
+    cluster.apply_tails()
     assert isinstance(cluster.call(lambda reply: cluster.nodes[first].set_bucket(b"x", {"ttl": "5"}, reply)), Admin)
     cluster.world.run(1_000)
     cluster.sent.clear()
     put(cluster, first, b"2")
-    assert "RegisterAsk" in [type(message).__name__ for _, _, message in cluster.sent]
-
-
-@pytest.mark.sources
-def test_a_round_that_outlives_its_ring_is_caught() -> None:
-    with caught("rounds-outlive-their-ring"):
-        test_a_round_ends_with_the_version_of_its_ring()
+    assert any(isinstance(message, Prepare) for _, _, message in cluster.sent)
 
 
 def test_a_majority_of_each_side_is_needed() -> None:
@@ -354,12 +263,6 @@ def test_a_majority_of_each_side_is_needed() -> None:
     assert registers.is_majority((before, after), (2, 3, 4))
     assert not registers.is_majority((before, after), before)
     assert not registers.is_majority((before, after), after)
-
-
-@pytest.mark.sources
-def test_a_decision_of_one_side_is_caught() -> None:
-    with caught("only-one-side-decides"):
-        test_a_majority_of_each_side_is_needed()
 
 
 @pytest.mark.parametrize("age_ms", [0, 50, 200])

@@ -23,7 +23,7 @@ from quorate.base import limits, steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.limits import CLIENT_NAME_BYTES_MAX
-from quorate.interface.notifications.protocol import LEVEL, NEEDS_LEVEL, TRACKS
+from quorate.interface.notifications.protocol import TRACKS
 
 _FILTERS: Final = dict.fromkeys((b"ID", b"TYPE", b"USER", b"ADDR", b"LADDR", b"SKIPME", b"MAXAGE"), 1)
 _TYPES: Final = (b"normal", b"pubsub", b"master", b"replica", b"slave")
@@ -210,8 +210,6 @@ def _unblock(other: RespConnection | None, how: bytes, user: bytes) -> list[byte
 def _start_tracking(connection: RespConnection, words: list[bytes]) -> None:
     """CLIENT TRACKING ON [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN | OPTOUT] [NOLOOP]"""
     server = connection.server
-    if server.store.level() < LEVEL:
-        raise CallerError(NEEDS_LEVEL)
     given = list(clauses(words, 0, {b"REDIRECT": 1, b"PREFIX": 1, **dict.fromkeys(_TRACKING_FLAGS, 0)}))
     options = {name for name, _ in given if name in _TRACKING_FLAGS}
     redirects = [integer(values[0], "the client id", 1, INTEGER_MAX) for name, values in given if name == b"REDIRECT"]

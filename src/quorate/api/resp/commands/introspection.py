@@ -20,7 +20,6 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.data.glob import compile_glob, matches
-from quorate.interface.notifications.protocol import LEVEL
 from quorate.interface.reports.command_log import ENTRIES_MAX, CommandLog
 from quorate.interface.store import Store
 from quorate.values.key_summary import summary_of
@@ -201,7 +200,7 @@ def _log_settings(log: CommandLog) -> dict[str, int]:
 def _change_settings(connection: RespConnection, changes: dict[str, str]) -> None:
     """Apply CONFIG SET, and reply. It changes all the settings, or raises `CallerError` and changes none."""
     server, log = connection.server, connection.server.command_log
-    own, shared = _log_settings(log), _shared_settings(server.store, changes)
+    own, shared = _log_settings(log), _shared_settings(changes)
     wanted = {name: changes.pop(name, str(value)).encode() for name, value in own.items()}
     threshold_us = integer(wanted[_THRESHOLD], _THRESHOLD, -1, INTEGER_MAX)
     length = integer(wanted[_LENGTH], _LENGTH, 0, ENTRIES_MAX)
@@ -222,11 +221,11 @@ def _change_settings(connection: RespConnection, changes: dict[str, str]) -> Non
         on_result(None)
 
 
-def _shared_settings(store: Store, changes: dict[str, str]) -> dict[str, object]:
+def _shared_settings(changes: dict[str, str]) -> dict[str, object]:
     """Take the settings of the whole cluster out of `changes`, as fields of `RedisSettings`."""
     letters, switch = changes.pop(_KEYSPACE_EVENTS, None), changes.pop(_AS_REDIS, None)
     shared: dict[str, object] = {}
-    if letters is not None and not _follows_feeds(store):
+    if letters is not None:
         letters = letters.replace("A", _ALL_CLASSES)
         if set(letters) - set(_ALL_CLASSES + "KE"):
             raise CallerError(f"Invalid event class character. Use 'A{_ALL_CLASSES}KE'; n and m are not supported")
@@ -240,14 +239,8 @@ def _shared_settings(store: Store, changes: dict[str, str]) -> dict[str, object]
     return shared
 
 
-def _follows_feeds(store: Store) -> bool:
-    """True if events come from change feeds, which send them whichever classes a client asks for."""
-    return store.level() < LEVEL and bool(store.indexes.feeds())
-
-
 def _shown_classes(store: Store) -> bytes:
-    letters = "KEg$x" if _follows_feeds(store) else store.notifications.settings.events
-    return letters.replace(_ALL_CLASSES, "A").encode()
+    return store.notifications.settings.events.replace(_ALL_CLASSES, "A").encode()
 
 
 def wait(connection: RespConnection, arguments: list[bytes]) -> None:

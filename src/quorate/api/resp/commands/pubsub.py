@@ -16,7 +16,6 @@ from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, Command
 from quorate.api.resp.commands.connection import ENDING, HTTP
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
-from quorate.api.resp.notifications import begin_notifications
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, Subscriber, check_channel, readable
 from quorate.api.sockets import keep_alive
 from quorate.base import steps
@@ -49,7 +48,6 @@ def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) ->
     if connection.subscriber is None:
         keep_alive(connection.transport)
     connection.subscriber = subscriber
-    begin_notifications(connection.server)
     if not connection.resp3:
         connection.hold(_ALLOWED, _WHILE_SUBSCRIBED)
     pending = connection.pending_reply()

@@ -22,7 +22,6 @@ from typing import Any, Final, NamedTuple
 
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
 from quorate.base.limits import SCAN_PARTITIONS_MAX
 from quorate.dynamo.gossip.answers import answers, numbered
@@ -369,8 +368,6 @@ def _converts(present: ClusterMetadata, table: BucketTable, bucket: bytes) -> bo
 def _table(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:
     """The bucket table after `changes`. Raises `CallerError` if they are invalid for this cluster."""
     table = with_changes(present, bucket, changes)
-    if present.level == FEATURE_LEVEL_MIN and table.settings(bucket).placement is not None:
-        raise CallerError("placement needs feature level 10. Upgrade all nodes, then run `quorate level raise`")
     before, after = present.buckets.properties(bucket), table.properties(bucket)
     members = nodes_of_largest(present.ring.members)
     known = regions_of(present.ring)

@@ -26,7 +26,6 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
-from quorate.base.feature_level import GROUPS_LEVEL
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.gossiper import GossipRounds
@@ -188,7 +187,7 @@ class PlanDriver(Component):
                 return Waiting("bootstrap", walking, len(walking), self._view.ring.partitions)
         if waiting is None and joint.transition is not None and joint.transition.stage == Stage.READ_OLD:
             return readers_away(joint, down, quorums)
-        if not joint.reads_before and self._view.level >= GROUPS_LEVEL and (groups := self.undrained()):
+        if not joint.reads_before and (groups := self.undrained()):
             voters = tuple(sorted({voter for group in groups for voter in group} - set(self._view.ring.stopped)))
             return waiting or Waiting("handover", voters, len(voters), 0)
         return waiting

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.dynamo.gossip.gossip import MemberFacts
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.node.common.component import Component
@@ -46,6 +47,8 @@ class Readiness(Component):
             return self._rings.why_not_serving
         if not self._view.is_member:
             return "this node has left the cluster"
+        if self._view.level < FEATURE_LEVEL_MIN:
+            return "the migration from an earlier release needs a majority of the members. Start them with this version"
         if self._is_cut_off():
             return f"too few replicas can be reached. Not connected: {self._names(self._peers.disconnected)}"
         if self._awaited and self._ports.clock.monotonic_ms() - self._began_ms < PATIENCE_MS:

@@ -34,9 +34,6 @@ from quorate.values.elements.elements import has_names
 from quorate.values.pages.selections import LongSelection
 from quorate.values.requests import PutRequest
 
-_HIDING_LEVEL: Final = 10
-"""The feature level from which nodes understand `Sibling.hides_older`."""
-
 
 class PlainPath(Path):
     """Adds the detection of retries and `second_round`. Every put here is a `PlainPut`."""
@@ -128,7 +125,7 @@ class PlainPath(Path):
         """True if `put` is meant to replace all values, but this node may lack them and the bucket keeps siblings."""
         if put.placement.coordinates and not self.node.bootstrap.holds_back(put.partition, put.bucket.scheme):
             return False
-        return put.request.context is None and not put.bucket.shows_one and self.node.view.level >= _HIDING_LEVEL
+        return put.request.context is None and not put.bucket.shows_one
 
     def _on_error(self, put: Put, error: CallerError | Overloaded | StorageError) -> None:
         """If replacing a large collection needs a long scan, run that scan in steps and then restart the put."""

@@ -36,7 +36,7 @@ class StoreState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The members for which the node holds hints."""
     ring_version: Count = 0
     wall_ms: Count = 0
-    """The node's wall clock. Quorate 0.10 ignores this field, and does not send it."""
+    """The node's wall clock."""
     is_emptied: bool = False
     """True if the node has lost its disk, and may lack writes even after its bootstrap (`emptied_check`)."""
 

@@ -40,7 +40,7 @@ class Clocks:
             self._ports.scheduler.call_later(interval_ms, self.start)
 
     def on_time(self, member: int, wall_ms: int) -> None:
-        """Record the wall clock that `member` has sent. Quorate 0.10 sends none, which arrives as 0."""
+        """Record the wall clock that `member` has sent. 0 means that it has sent none."""
         if not wall_ms or not self._ports.options.clock_check_interval_ms:
             return
         is_first = member not in self._epochs_ms

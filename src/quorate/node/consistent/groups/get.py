@@ -43,7 +43,7 @@ class RegisterGet(GetOperation):
         storage = self.node.storage
         if (
             self.key in storage.registers.syncing
-            or storage.registers.doubts(self.key)
+            or storage.registers.abstains(self.key)
             or storage.tails.has_key(self.key)
         ):
             return self.tally.on_failed(own)

@@ -12,7 +12,6 @@ from typing import Any, Final
 
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.failure import INTERNAL_ERROR, WITH_CONFLICTS
-from quorate.base.feature_level import GROUPS_LEVEL
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.schemes import is_copied
 from quorate.dynamo.ring.view import Placement
@@ -154,8 +153,6 @@ class Groups:
 
     def leader_of(self, placement: Placement) -> int:
         """The replica that probably runs the writes of a partition; 0 if none is usable."""
-        if self._view.level < GROUPS_LEVEL:
-            return next(iter(self._node.peers.in_order(placement.read_replicas)), 0)
         return next(iter(self.route(self.voters_of(placement))), 0)
 
     def update_follower(self, key: bytes, member: int) -> None:
@@ -349,7 +346,7 @@ class Groups:
                 self._group(voters).hurry(own)
 
     def _look_soon(self) -> None:
-        if not self._is_looking and self._view.level >= GROUPS_LEVEL and (self._view.has_registers or self._store.busy):
+        if not self._is_looking and (self._view.has_registers or self._store.busy):
             self._is_looking = True
             self._node.ports.scheduler.call_later(LOOK_MS, self._look)
 

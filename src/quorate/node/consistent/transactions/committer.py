@@ -216,8 +216,7 @@ class _Commit:
         step = Step(PREPARE, self.intent.transaction, request.ticket, self.intent)
         puts = [replace(write, step=step) for write in request.writes if write is not self._primary]
         if reads := request.reads:
-            # `keys` is unused here. It is set only to keep the message the same as in release 0.10.
-            guard = replace(step, action=GUARD, keys=(self.intent.primary,))
+            guard = replace(step, action=GUARD)
             puts += [PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=guard) for key, seen in reads.items()]
         # Sort by key, unless all puts are unconditional. Those keep the order that the caller chose.
         if any(put.condition for put in puts):

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from quorate.base import limits
 from quorate.base.failure import Failure
-from quorate.base.feature_level import GROUPS_LEVEL
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.requests import PutResult
 from quorate.net.waits import pause
@@ -54,12 +53,12 @@ class OneRoundCommits:
             if not bucket.serialised or bucket.converting:
                 return False
             found.add(self._groups.voters_of(node.place(bucket, name, key)[1]))
-        return len(found) == 1 and node.view.level >= GROUPS_LEVEL
+        return len(found) == 1
 
     def put_for(self, request: CommitRequest) -> PutRequest | None:
         """The put that commits `request` in one round, or None if that needs intents."""
         node = self._node
-        if node.view.level < GROUPS_LEVEL or len(request.writes) + len(request.reads) > limits.ONE_ROUND_KEYS_MAX:
+        if len(request.writes) + len(request.reads) > limits.ONE_ROUND_KEYS_MAX:
             return None
         primary = primary_of(request.writes)
         if self._refused and (primary.bucket, primary.key) in self._refused:

@@ -29,7 +29,7 @@ def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetR
     if not (view.serves and bucket.serialised and placement.coordinates) or node.read_only_mode.reason:
         return None
     key = storage_key(partition, *name)
-    if key in registers.syncing or registers.doubts(key):
+    if key in registers.syncing or registers.abstains(key):
         return None
     try:
         held = groups.latest(placement, key)

@@ -37,7 +37,6 @@ from quorate.node.queries.listing.scanner import Scanner
 log = logging.getLogger(__name__)
 
 BUILDING: Final = "the change feed is still listing the bucket's keys; `quorate feed show` shows when it is ready"
-_WAKING_LEVEL: Final = 10
 
 
 class Feeds(Component):
@@ -106,7 +105,7 @@ class Feeds(Component):
         return FeedReply(question.id, Status.OK, partitions, list(listed.entries), listed.end, listed.more, is_building)
 
     def wait(self, bucket: bytes, since_ms: float, timeout_ms: float, reply: Callable[[bool], None]) -> None:
-        if self._changed_ms.get(bucket, inf) >= since_ms or self._view.level < _WAKING_LEVEL:
+        if self._changed_ms.get(bucket, inf) >= since_ms:
             reply(True)
             return
         waiting = self._waiting.setdefault(bucket, {})
@@ -122,7 +121,7 @@ class Feeds(Component):
     def _notify(self, member: int, bucket: bytes) -> None:
         if member == self._ports.number:
             self._wake(bucket)
-        elif self._view.level >= _WAKING_LEVEL:
+        else:
             self._peers.send(member, FeedChanged(bucket))
 
     def _wake(self, bucket: bytes) -> None:

@@ -35,8 +35,6 @@ ATTEMPTS_MAX: Final = 3
 RING_DELAY_MS: Final = 20
 SPARE_ENTRIES: Final = 16
 """Each member is asked for this many entries beyond its proportional share of a page."""
-REMOVALS_LEVEL: Final = 10
-"""The cluster's feature level from which replicas can also list recently removed entries (`entries`)."""
 PRUNED_MAX: Final = 256
 """Maximum entries in a reply if the replica also checks them for expired keys, which costs one read each."""
 BUILDING: Final = "the index is still being built; `quorate index list` shows its progress"
@@ -57,7 +55,7 @@ class Lookup(Component):
         clock = self._ports.clock
         limit_ms = request.timeout_ms or self._ports.options.request_timeout_ms
         ends_ms, removed_ms = clock.monotonic_ms() + limit_ms, 0
-        if request.age_ms and self._view.level >= REMOVALS_LEVEL:
+        if request.age_ms:
             # Also ask for the entries removed in the last `age_ms`, plus the time that a replica may take to answer.
             removed_ms = int(request.age_ms + limit_ms + self._peers.patience_ms(self._view.other_numbers))
         for _ in range(ATTEMPTS_MAX):

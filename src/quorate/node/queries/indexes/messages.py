@@ -32,7 +32,7 @@ class IndexAsk(PeerRequest, frozen=True, tag=130, omit_defaults=True):
     span: IndexRange
     limit: Annotated[int, Meta(ge=1, le=LIST_PAGE_KEYS_MAX)]
     removed_ms: Count = 0
-    """Also list the entries removed up to this long ago (`entries`). Always 0 while older releases may be running."""
+    """Also list the entries removed up to this long ago (`entries`)."""
 
     replies = (IndexReply,)
 
@@ -73,6 +73,6 @@ class FeedAsk(PeerMessage, frozen=True, tag=134):
 
 
 class FeedChanged(PeerMessage, frozen=True, tag=136):
-    """Reports that the sender's list has grown since the receiver last sent a `FeedAsk`. It needs level 10."""
+    """Reports that the sender's list has grown since the receiver last sent a `FeedAsk`."""
 
     bucket: Bucket

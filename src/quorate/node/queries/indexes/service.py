@@ -23,7 +23,7 @@ from quorate.node.queries.indexes.feeds import Feeds
 from quorate.node.queries.indexes.lookup import Lookup
 from quorate.node.queries.indexes.messages import IndexProgressAsk, IndexProgressReply
 from quorate.node.queries.listing.scanner import Scanner
-from quorate.values.indexes.declarations import FEED, Index, IndexChange, changed, feed_in
+from quorate.values.indexes.declarations import FEED, Index, IndexChange, changed
 
 PROGRESS_TIMEOUT_MS: Final = 500
 
@@ -71,9 +71,6 @@ class IndexService(Component):
 
     def entries(self, request: EntriesRequest, reply: Callable[[EntriesPage | Failure], None]) -> None:
         run(self._lookup.page(request), reply)
-
-    def feeds(self) -> list[bytes]:
-        return [bucket for bucket, indexes in self._view.metadata.indexes.items() if feed_in(indexes)]
 
     def feed_lists(self, request: FeedRequest, reply: Callable[[dict[int, FeedList] | Failure], None]) -> None:
         run(self._feeds.lists(request), reply)

@@ -71,7 +71,6 @@ from quorate.values.versions.algebra import resolve_last_write_wins
 
 SETTLED_MS: Final = 500
 """A delete of this age has normally reached all replicas."""
-_LEAVING_OUT_LEVEL: Final = 10
 _PASSING: Final = (Status.NOT_READY, Status.STALE_RING)
 
 Place = tuple[int, bytes]
@@ -131,7 +130,7 @@ class Listing:
         """The members that have failed to answer. They are not asked again for this page."""
         self._lagging: list[int] = []
         """Those of `_silent` that are up, but are still catching up or have a newer ring than this node."""
-        self._leaves_out = node.view.level >= _LEAVING_OUT_LEVEL and not request.deleted
+        self._leaves_out = not request.deleted
         self._differed_at: bytes | None = None
         """The last key that all replicas had reached when they last left out different records."""
 

@@ -145,7 +145,7 @@ class Scanner:
 
     def _is_vote(self, key: bytes) -> bool:
         """True if this node's copy of a `conflicts=none` key is durable, and counts towards a Paxos majority."""
-        return key not in self._storage.registers.syncing and not self._storage.registers.doubts(key)
+        return key not in self._storage.registers.syncing and not self._storage.registers.abstains(key)
 
     def _look_at(
         self, listed: bytes, stored_key: bytes, stored: bytes, now_ms: int

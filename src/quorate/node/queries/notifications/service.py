@@ -27,7 +27,7 @@ from quorate.interface.notifications.messages import (
     Listen,
     ListenReply,
 )
-from quorate.interface.notifications.protocol import LEVEL, NEEDS_LEVEL, SUBSCRIBES, TRACKS, Event, FrontEnd
+from quorate.interface.notifications.protocol import SUBSCRIBES, TRACKS, Event, FrontEnd
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.redis_settings import RedisSettings
 from quorate.net.waits import run
@@ -91,8 +91,6 @@ class NotificationService:
 
         if self._view.serves and replace(self.settings, **changes) == self.settings:
             return None
-        if self._view.serves and self._view.level < LEVEL:
-            return Failure("caller", NEEDS_LEVEL)
         return await self._decisions.apply(changed)
 
     def on_ring(self) -> None:
@@ -191,7 +189,7 @@ class NotificationService:
 
     def renew(self, reply: Callable[[], None] = lambda: None) -> None:
         """Renew this node's leases, if it has clients that listen."""
-        interest = 0 if self._front_end is None or self._view.metadata.level < LEVEL else self._front_end.interest()
+        interest = 0 if self._front_end is None else self._front_end.interest()
         self._confirmed &= interest
         if not interest:
             self._answered = set()

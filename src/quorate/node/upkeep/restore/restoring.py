@@ -23,7 +23,6 @@ import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import GROUPS_LEVEL
 from quorate.base.keyspace import ALL_BUCKETS, bucket_name, canonical_name, slot_of_name, storage_key
 from quorate.base.limits import (
     BLOCK_RECORDS_MAX,
@@ -338,9 +337,7 @@ class Restoring(Component):
 
     def _may_miss_leader(self, write: _Restored) -> bool:
         """True if a `conflicts=none` record must be confirmed by its group's leader (`node.consistent.groups.path`)."""
-        view = self._view
-        is_in_group = write.bucket.serialised and view.level >= GROUPS_LEVEL
-        return write.is_missed and is_in_group and view.bucket_epochs.is_live(write.name[0])
+        return write.is_missed and write.bucket.serialised and self._view.bucket_epochs.is_live(write.name[0])
 
     async def _stored(self, write: _Restored) -> bool:
         """Send the record to all its replicas. True if enough of them have stored it."""

@@ -8,7 +8,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.base.failure import Failure
 from quorate.base.keyspace import slot_of_name, split_storage_key
 from quorate.base.ports import Space
 from quorate.client.policy.housekeeping import placement_of_buckets
@@ -115,13 +114,6 @@ def test_each_region_has_one_set_of_replicas() -> None:
     assert held == dict.fromkeys(eu + us, len(KEYS)) and len(held) == 6
 
 
-def test_it_is_refused_beside_nodes_of_the_last_release() -> None:
-    cluster = SmallCluster(level=9)
-    for value in ("together", "spread"):
-        refused = set_bucket(cluster, b"b", placement=value)
-        assert isinstance(refused, Failure) and "quorate level raise" in refused.message
-
-
 def test_a_new_cluster_can_have_it_as_its_default() -> None:
     file = found_cluster("c", [member(1)], NodeConfiguration(partitions=16, as_redis=True))
     assert of_value(file.founding()).buckets.properties(b"any").pin == 0
@@ -192,9 +184,9 @@ def test_an_item_has_the_replicas_of_its_completion_records_and_of_a_stream_with
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("obstacle", ["level", "member down", "operator"])
+@pytest.mark.parametrize("obstacle", ["member down", "operator"])
 def test_a_table_stays_spread_if_it_cannot_or_must_not_be_pinned(obstacle: str) -> None:
-    cluster = TableCluster(5, level=9 if obstacle == "level" else 10)
+    cluster = TableCluster(5)
     if obstacle == "member down":
         cluster.kill(5)
         cluster.world.run(100)

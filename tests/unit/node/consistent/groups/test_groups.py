@@ -21,6 +21,7 @@ from quorate.replica.registers.messages import Accept, Accepted, LoadAsk, Prepar
 from quorate.values.requests import PutRequest
 from tests.planted_bugs import caught
 from tests.unit.bucket_commands import records_of, restore
+from tests.unit.compat.old_cluster import migrate, stop_at, undecided_at
 from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
 from tests.unit.transaction_cluster import TRANSFER
 
@@ -477,11 +478,12 @@ def a_repeated_commit_runs_once():
 
 
 def a_proposal_from_before_the_upgrade_is_decided_before_it_shows():
-    cluster = GroupCluster(level=9)
-    cluster.drops = lambda sender, target, message: isinstance(message, Accept) or type(message).__name__ == "TreeRoots"
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: type(message).__name__ == "TreeRoots"
     first = cluster.preference_list(b"x")[0][0]
-    assert isinstance(cluster.client(first).call("SET", "b:x", 5), ReplyError)
-    cluster.raise_level()
+    with undecided_at(cluster, first):
+        cluster.client(first).call("SET", "b:x", 5)
+    migrate(cluster)
     cluster.nodes[first].groups.take_over(cluster.nodes[first].coordinator.place(cluster.bucket_view(), b"b", b"x")[1])
     cluster.world.run(20)
     assert cluster.client(first).call("SET", "b:x", 6, "NX", "GET") == b"5"
@@ -552,7 +554,7 @@ def test_each_scenario_notices_its_bug():
 
 @pytest.mark.parametrize("after_ms", range(12))
 def test_writes_in_flight_survive_the_upgrade(after_ms):
-    cluster = GroupCluster(level=9)
+    cluster = GroupCluster(level=10)
     cluster.nodes[1].raise_feature_level(lambda reply: None)
     cluster.world.run(after_ms)
     clients = [cluster.client(node) for node in GROUP]
@@ -560,7 +562,7 @@ def test_writes_in_flight_survive_the_upgrade(after_ms):
         client.send(["INCR", "b:x"])
     assert sorted(client.reply() for client in clients) == [1, 2, 3]
     cluster.world.run(100)
-    assert cluster.nodes[2].level() == 10 and cluster.values_at(2) == [b"3", b"0"]
+    assert cluster.nodes[2].level() == 11 and cluster.values_at(2) == [b"3", b"0"]
 
 
 class SlowLinks(GroupCluster):
@@ -634,10 +636,11 @@ def test_one_slow_voter_does_not_stop_the_other_two(slow):
 
 
 def test_records_that_speculative_reads_rewrite_do_not_fill_the_leader():
-    cluster, keys = GroupCluster(level=9), [b"large%d" % number for number in range(3)]
+    cluster, keys = GroupCluster(), [b"large%d" % number for number in range(3)]
     for key in keys:
         assert cluster.client(1).call("SET", b"b:" + key, bytes(6_000_000)) == b"OK"
-    cluster.raise_level()
+    stop_at(cluster, 9)
+    migrate(cluster)
     cluster.world.run(500)
     assert cluster.client(1).call("INCR", "b:x") == 1
     cluster.world.run(500)

@@ -22,8 +22,15 @@ from tests.unit.fake_store import FakeClock
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 
 
+def appended(cluster):
+    """The entries with writes that the leader has sent to one follower."""
+    accepts = [message for _, target, message in cluster.sent if target == 2 and isinstance(message, Accept)]
+    return [entry for message in accepts for entry in message.entries if entry.records]
+
+
 def test_a_repeated_transaction_on_two_keys_takes_three_writes() -> None:
-    cluster = TransactionCluster(level=9)
+    cluster = TransactionCluster()
+    cluster.use_intents(1)
     client = cluster.client(1)
     client.multi(TRANSFER)
     cluster.world.run(100)
@@ -31,13 +38,14 @@ def test_a_repeated_transaction_on_two_keys_takes_three_writes() -> None:
     assert client.multi(TRANSFER) == [-6, 6]
     cluster.world.run(100)
     sent = Counter(type(message) for _, _, message in cluster.sent)
-    assert (sent[Read], sent[Prepare], sent[Accept]) == (0, 0, 3 * 2)
+    assert (sent[Read], sent[Prepare], len(appended(cluster))) == (0, 0, 3)
     cluster.world.run(FORGET_AFTER_MS + 1_000)
     assert not cluster.pending()
 
 
 def test_a_series_on_the_same_keys_syncs_two_writes_of_each_transaction_and_keeps_one_mark() -> None:
-    cluster = TransactionCluster(level=9)
+    cluster = TransactionCluster()
+    cluster.use_intents(1)
     client = cluster.client(1)
     client.multi(TRANSFER)
     cluster.world.run(100)
@@ -45,20 +53,21 @@ def test_a_series_on_the_same_keys_syncs_two_writes_of_each_transaction_and_keep
     for _ in range(5):
         client.multi(TRANSFER)
         cluster.world.run(100)
-    synced = Counter(message.synced for *_, message in cluster.sent if isinstance(message, Accept))
-    assert synced == {True: 5 * 2 * 2, False: 5 * 2}
+    synced = Counter(entry.needs_sync for entry in appended(cluster))
+    assert synced == {True: 5 * 2, False: 5}
     assert [len(pending.commit_records) for pending in cluster.pending()] == [1, 1, 1]
 
 
 @pytest.mark.parametrize("command", ["LLEN", "LPOP"])
 def test_only_a_commit_that_pops_leaves_a_receipt(command: str) -> None:
-    cluster = TransactionCluster(level=9)
+    cluster = TransactionCluster()
+    cluster.use_intents(1)
     client = cluster.client(1)
     client.call("RPUSH", "b:jobs", "job")
     cluster.sent.clear()
     client.multi([*TRANSFER, (command, "b:jobs")])
     cluster.world.run(100)
-    records = [decode_register(message.body) for *_, message in cluster.sent if isinstance(message, Accept)]
+    records = [decode_register(body) for entry in appended(cluster) for body in entry.records.values()]
     committed = [record for record in records if record.pending is not None and record.pending.commit_records]
     results = [one for record in committed for sender in record.senders for one in sender.results if one.attempt]
     assert committed and bool(results) == (command == "LPOP")

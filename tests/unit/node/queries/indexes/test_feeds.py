@@ -195,9 +195,8 @@ def test_cursors_that_cannot_be_honoured_are_refused() -> None:
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-@pytest.mark.parametrize("level", [9, 10])
-def test_each_change_and_expiry_is_notified_once(conflicts: Any, level: int) -> None:
-    cluster = MembershipCluster(defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"), level=level)
+def test_each_change_and_expiry_is_notified_once(conflicts: Any) -> None:
+    cluster = MembershipCluster(defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"))
     turn_on(cluster)
     server, transport = server_of(cluster, 2), FakeTransport()
     connection = server.connect()
@@ -212,7 +211,7 @@ def test_each_change_and_expiry_is_notified_once(conflicts: Any, level: int) -> 
     assert messages == [b"set", b"del", b"set", b"expired", b"b:k"]
     connection.data_received(command("UNSUBSCRIBE"))
     cluster.world.run(500)
-    assert not server.subscriptions.notifying
+    assert not server.subscriptions.to_keyspace
 
 
 def test_a_user_learns_nothing_of_a_bucket_that_it_may_not_read() -> None:

@@ -63,13 +63,3 @@ def test_a_wait_ends_with_its_time_or_with_the_feed() -> None:
     cluster.world.run(500)
     call(cluster, "KV.FEED", "OFF", "b")
     assert isinstance(reader.receive(), ReplyError)
-
-
-def test_beside_the_previous_release_readers_poll() -> None:
-    cluster = with_feed(level=9)
-    began_ms = cluster.world.now_ms
-    waiting(cluster).receive()
-    assert POLL_MS <= cluster.world.now_ms - began_ms < 2 * POLL_MS
-    call(cluster, "SET", "b:k", 1)
-    cluster.world.run(500)
-    assert not sent(cluster, FeedChanged)

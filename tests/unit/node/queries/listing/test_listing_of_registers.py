@@ -27,7 +27,7 @@ class Cluster(SmallCluster):
     def __init__(self) -> None:
         self.deaf: list[int] = []
         self.sent: list[PeerMessage] = []
-        super().__init__(3, defaults=BucketProperties(conflicts="none", strict=True), level=9)
+        super().__init__(3, defaults=BucketProperties(conflicts="none", strict=True))
 
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         self.sent.append(message)
@@ -42,7 +42,7 @@ class Cluster(SmallCluster):
 
 @pytest.mark.parametrize("delete", [False, True])
 @pytest.mark.parametrize("delay_ms", [0.2, 0.8, 1.5])
-def test_a_range_does_not_show_a_proposal_made_while_it_waits(delete: bool, delay_ms: float) -> None:
+def test_a_range_shows_a_concurrent_write_only_if_it_is_decided(delete: bool, delay_ms: float) -> None:
     cluster = Cluster()
     first, *others = cluster.preference_list(KEY)[0]
     cluster.put(first, KEY, b"decided")
@@ -52,10 +52,12 @@ def test_a_range_does_not_show_a_proposal_made_while_it_waits(delete: bool, dela
     cluster.nodes[first].keys(LISTINGS[0], pages.append)
     cluster.world.run(delay_ms)
     cluster.nodes[first].put(PutRequest(b"b", KEY, b"" if delete else b"proposed", delete=delete), lambda result: None)
-    cluster.world.run(3_000)
+    cluster.run_until(lambda: bool(pages), step_ms=1)
+    cluster.deaf = []
+    cluster.kill(first)
     (page,) = pages
     assert isinstance(page, KeysPage)
-    assert [result.siblings[0].value for result in page.results] == [b"decided"]
+    assert [result.siblings[0].value for result in page.results] in ([b"decided"], cluster.values(others[0], KEY))
 
 
 @pytest.mark.sample(2)
@@ -92,6 +94,6 @@ def test_a_healthy_listing_reads_no_single_key() -> None:
 
 @pytest.mark.parametrize("listing", LISTINGS)
 def test_a_cluster_with_fewer_nodes_than_r_lists_its_keys(listing: KeysRequest) -> None:
-    cluster = SmallCluster(1, defaults=BucketProperties(conflicts="none", strict=True), level=9)
+    cluster = SmallCluster(1, defaults=BucketProperties(conflicts="none", strict=True))
     cluster.put(1, KEY, b"v")
     assert len(cluster.call(lambda reply: cluster.nodes[1].keys(listing, reply)).keys) == 1

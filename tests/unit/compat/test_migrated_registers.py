@@ -1,0 +1,126 @@
+"""Replica groups take over the `conflicts=none` keys of a migrated cluster, and lose no write."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from quorate.base.failure import Failure
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
+from quorate.base.ports import Space
+from quorate.dynamo.requests import PutResult
+from quorate.interface.store import KeysRequest
+from quorate.values.transactions.protocol import APPLY, COMMIT
+from tests.unit.compat.old_cluster import boot, ledger_of, lowered, migrate, stop_all, stop_at, store, undecided_at
+from tests.unit.transaction_cluster import TransactionCluster
+
+KEYS = [b"k%d" % number for number in range(10)]
+
+
+def write_all(cluster, value):
+    assert all(isinstance(cluster.put(1, key, value), PutResult) for key in KEYS)
+
+
+def stopped(level=9, size=3):
+    cluster = TransactionCluster(size)
+    write_all(cluster, b"old")
+    stop_at(cluster, level)
+    return cluster
+
+
+def values_after_overwrites(cluster):
+    write_all(cluster, b"new")
+    cluster.apply_tails()
+    return {value for node in cluster.running() for key in KEYS for value in cluster.values(node, key)}
+
+
+@pytest.mark.parametrize(("level", "size"), [(1, 3), (2, 3), (9, 1), (9, 3), (9, 5)])
+def test_overwrites_stay(level, size):
+    cluster = stopped(level, size)
+    migrate(cluster)
+    assert values_after_overwrites(cluster) == {b"new"}
+
+
+def test_overwrites_would_vanish_without_a_new_ring_version():
+    cluster = stopped()
+    for number in cluster.nodes:
+        state = ledger_of(cluster, number)
+        store(cluster, number, replace(state, ring=lowered(state.ring, FEATURE_LEVEL_MIN)))
+    migrate(cluster)
+    assert values_after_overwrites(cluster) == {b"old"}
+
+
+def test_a_majority_of_replicas_serves_nothing_until_a_majority_of_members_runs():
+    cluster = stopped(size=5)
+    first, second, third = cluster.preference_list(KEYS[0])[0]
+    boot(cluster, first, second)
+    cluster.world.run(6_000)
+    listing = cluster.call(lambda reply: cluster.nodes[first].keys(KeysRequest(b"b"), reply))
+    for result in (cluster.put(first, KEYS[0], b"early"), cluster.get(first, KEYS[0]), listing):
+        assert isinstance(result, Failure) and result.kind == "unavailable"
+    assert "migration" in cluster.nodes[first].readiness.lacking()
+    migrate(cluster, third)
+    assert cluster.values(first, KEYS[0]) == [b"old"]
+
+
+@pytest.mark.parametrize("after_ms", range(94, 108))
+def test_a_migration_that_is_killed_resumes(after_ms):
+    """The members propose the new ring 100 ms after their start."""
+    cluster = stopped()
+    boot(cluster, 1, 2, 3)
+    cluster.world.run(after_ms)
+    stop_all(cluster)
+    migrate(cluster, 1, 2)
+    assert values_after_overwrites(cluster) == {b"new"}
+    cluster.kill(1)
+    migrate(cluster, 3)
+    assert all(cluster.values(3, key) == [b"new"] for key in KEYS)
+
+
+def test_a_lock_has_one_holder():
+    def acquire(node):
+        return cluster.client(node).call("SET", "b:lock", node, "NX", "EX", 1_000)
+
+    cluster = TransactionCluster()
+    assert acquire(1) == b"OK"
+    stop_at(cluster, 9)
+    migrate(cluster)
+    assert acquire(2) is None
+    assert cluster.client(1).call("DEL", "b:lock") == 1 and acquire(2) == b"OK"
+    cluster.apply_tails()
+    cluster.kill(1)
+    assert acquire(3) is None and cluster.client(3).call("GET", "b:lock") == b"2"
+
+
+@pytest.mark.parametrize("holder", [1, 2, 3])
+def test_an_undecided_proposal_does_not_replace_a_later_write(holder):
+    cluster, others = TransactionCluster(), [number for number in (1, 2, 3) if number != holder]
+    cluster.client(1).call("SET", "b:x", 1)
+    with undecided_at(cluster, holder):
+        cluster.client(1).call("SET", "b:x", 100)
+    migrate(cluster, *others)
+    assert cluster.client(others[0]).call("INCR", "b:x") == 2
+    cluster.apply_tails()
+    cluster.kill(others[0])
+    migrate(cluster, holder)
+    assert cluster.client(holder).call("INCR", "b:x") == 3
+
+
+@pytest.mark.parametrize(("step", "values"), [(COMMIT, [None, None]), (APPLY, [b"1", b"1"])])
+def test_an_interrupted_transaction_ends_whole(step, values):
+    cluster = TransactionCluster()
+    kept = cluster.stop_before(1, step)
+    cluster.client(1).send_multi([("INCR", "b:x"), ("INCR", "b:y")])
+    cluster.run_until(lambda: bool(kept))
+    assert cluster.pending()
+    stop_at(cluster, 9)
+    migrate(cluster)
+    cluster.world.run(5_000)
+    assert cluster.client(2).call("MGET", "b:x", "b:y") == values
+
+
+def test_promises_for_single_keys_are_deleted():
+    cluster, place = stopped(), (Space.META, b"promise key")
+    cluster.engines[1].data[place] = b"ballot"
+    migrate(cluster)
+    assert place not in cluster.engines[1].data
