@@ -10,7 +10,7 @@ data directories (`server.directory.data_directory`). A level is never lowered, 
     10   Quorate 0.11
     11   Quorate 0.12
 
-A cluster below level 10 migrates when all its nodes are stopped and started (`server.cluster.migration`).
+A cluster below level 10 migrates when all its nodes are stopped and started (`server.cluster.upgrading`).
 
 To change a stored or sent format: add a level, write the new form only if `ClusterMetadata.level` has reached it, and
 keep reading the old form. Programs send the range of levels that they accept as their wire version.

@@ -1,9 +1,9 @@
-"""Readers of what earlier releases stored and sent. They convert at the boundary, so other code sees one form.
+"""Readers of what earlier releases stored. They convert at the boundary, so other code sees one form.
 
     levels     the feature levels at which no node runs any more
     format_1   records, rings and stores of the first release
     rings      the migration of a ring from a lower level to `MIGRATING_LEVEL`
 
-`server.cluster.migration` applies them when a node starts. Invariant: a conversion depends only on its input, so
+`server.cluster.upgrading` applies them when a node starts. Invariant: a conversion depends only on its input, so
 replicas that convert on their own get the same bytes. Old forms that are never rewritten are read in `values`.
 """

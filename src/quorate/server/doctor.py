@@ -32,12 +32,12 @@ from quorate.adapters.transport.tls import PeerTls
 from quorate.base.errors import PeerError, StartupError
 from quorate.base.limits import MIB
 from quorate.base.options import NodeOptions
-from quorate.compat.startup.upgrading import check_newcomer, check_upgrade, needs_upgrade
 from quorate.metadata.workers import worker_name
 from quorate.net.address import join_address, split_address
 from quorate.server.addresses import is_loopback
 from quorate.server.cluster.identity import NAME_DEFAULT, addresses_of_new, given_cluster, identify, refuse_retired
 from quorate.server.cluster.joining import prepare
+from quorate.server.cluster.upgrading import check_newcomer, check_upgrade, needs_upgrade
 from quorate.server.configuration import NodeConfiguration, cache_bytes
 from quorate.server.directory.data_directory import DataDirectory, new_id, read_host_file, refuse_newer
 from quorate.server.directory.json_files import reason

@@ -53,7 +53,6 @@ from quorate.base.node_ports import Ports
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Clock, Engine
 from quorate.compat.rings import migrate_ledger
-from quorate.compat.startup.upgrading import upgrade_directory
 from quorate.dashboard.assets import load_assets
 from quorate.metadata.contents import of_value, read_ring
 from quorate.metadata.plans.losses import listed
@@ -64,6 +63,7 @@ from quorate.server.backups.service import BackupService
 from quorate.server.cluster.identity import establish, identify, refuse_retired
 from quorate.server.cluster.joining import check_membership, wait_to_be_joined
 from quorate.server.cluster.ring_followers import RingCopy, SecretsInUse, credentials_of
+from quorate.server.cluster.upgrading import upgrade_directory
 from quorate.server.configuration import NodeConfiguration, cache_bytes
 from quorate.server.directory.data_directory import DataDirectory, Retirement, keep_private, refuse_newer
 from quorate.server.network.certificates import ClientTls, PeerCertificate, peer_tls

@@ -9,11 +9,11 @@ import xxhash
 
 from quorate.base.keyspace import DEFAULT_BUCKET, canonical_name, slot_of_name, split_storage_key, storage_key
 from quorate.base.ranges import COUNT_MAX
-from quorate.compat.format_1.events import is_format_1, renumbered_actor, renumbered_clock, renumbered_counter
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.store.hint import Hint
 from quorate.dynamo.versions.aliases import alias_of
 from quorate.dynamo.versions.record import Record, Sibling, decode_record, encode_record
+from quorate.values.versions.old_numbers import is_format_1, renumbered_actor, renumbered_clock, renumbered_counter
 
 _CHECK_BYTES: Final = 8
 

@@ -23,12 +23,12 @@ from quorate.base.errors import CallerError, PeerError, StartupError
 from quorate.base.feature_level import MIGRATING_LEVEL
 from quorate.base.ports import Space
 from quorate.compat.rings import migrated_ring
-from quorate.compat.startup.upgrading import upgrade_directory
 from quorate.metadata.contents import of_another_cluster
 from quorate.metadata.current_ring import LEDGER_KEY
 from quorate.metadata.paxos.ledger import LedgerState, Memory
 from quorate.node.admin.peers.known_incarnations import INCARNATIONS_KEY
 from quorate.server.cluster.cluster_file import read_cluster_file, write_cluster_file
+from quorate.server.cluster.upgrading import upgrade_directory
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Identity, refuse_newer
 from quorate.storage.documents import load, sealed

@@ -122,8 +122,8 @@ class ElementEvent:
         found = key_epoch_of(record, self.now_ms)
         if found.since or not found.lives:
             return found
-        # The record stores no epoch start: it has only strings, or elements in the old format (`compat.elements`).
-        # Treat its live values as one epoch, with one TTL.
+        # The record stores no epoch start: it has only strings, or elements in the old format
+        # (`values.expiry.old_elements`). Treat its live values as one epoch, with one TTL.
         if found.elements and has_key_epochs(record.elements):
             return found
         heads = expiry_elements(record.elements) if found.elements else ()

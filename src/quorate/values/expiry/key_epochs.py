@@ -22,7 +22,6 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import Final
 
-from quorate.compat.elements import counts_on_permanent_string, shared_expiry
 from quorate.dynamo.versions.dotted_version_vectors import own_expiry_ms
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import TOMBSTONE, Record, Sibling
@@ -30,6 +29,7 @@ from quorate.storage.element_types import Element, Elements, Expiry
 from quorate.values.elements.elements import EXPIRY, LATEST, expiry_elements, has_names, value_elements
 from quorate.values.elements.shard_resets import without_expired
 from quorate.values.expiry.fields import without_expired_fields
+from quorate.values.expiry.old_elements import counts_on_permanent_string, shared_expiry
 from quorate.values.versions.algebra import live_siblings
 
 _since: Final = attrgetter("since")
@@ -81,7 +81,7 @@ class KeyEpoch:
 
 
 def has_key_epochs(elements: Elements) -> bool:
-    """False if the elements are in the old form without key epochs (`compat.elements`)."""
+    """False if the elements are in the old form without key epochs (`values.expiry.old_elements`)."""
     return any(isinstance(element.value, Expiry) for element in expiry_elements(elements))
 
 
@@ -227,7 +227,8 @@ def _decide(intervals: list[_Interval]) -> tuple[int, bool, int]:
 
 
 def _without_key_epochs(record: Record, now_ms: int) -> KeyEpoch:
-    """The live part of a record in the old format, where all elements share one expiry (`compat.elements`)."""
+    """The live part of a record in the old format, where all elements share one expiry
+    (`values.expiry.old_elements`)."""
     found = KeyEpoch(live_siblings(record, now_ms), value_elements(record.elements))
     expiry_ms, own = shared_expiry(record.elements)
     if not own and counts_on_permanent_string(found.siblings, found.elements):

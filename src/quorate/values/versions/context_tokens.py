@@ -24,11 +24,11 @@ from xxhash import xxh32_digest
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX, ENDED_MAX
-from quorate.compat.format_1.events import is_format_1, renumbered_context
 from quorate.dynamo.versions.actor import epoch_of
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, in_order
 from quorate.storage.element_types import PARTIAL, ObservedReset
 from quorate.values.versions.contexts import without_unread_strings
+from quorate.values.versions.old_numbers import is_format_1, renumbered_context
 from quorate.values.versions.retention import SHORT_LIST_MAX
 
 _VERSION: Final = b"\x01"

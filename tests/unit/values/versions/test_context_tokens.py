@@ -14,11 +14,11 @@ from xxhash import xxh32_digest
 from quorate.base.errors import CallerError
 from quorate.base.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX
 from quorate.base.ranges import COUNT_MAX as COUNTER_MAX
-from quorate.compat.format_1.events import renumbered_context
 from quorate.dynamo.versions.actor import ACTOR_MAX, make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import TIME_MAX
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
 from quorate.values.versions.context_tokens import decode_context, encode_context
+from quorate.values.versions.old_numbers import renumbered_context
 from tests.sampling import examples
 
 URL_SAFE = set(string.ascii_letters + string.digits + "-_")

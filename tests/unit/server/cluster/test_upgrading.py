@@ -27,8 +27,6 @@ from quorate.base.ports import Space, Witness
 from quorate.cli.nodes.local_cluster import plan_cluster
 from quorate.cli.nodes.worker_host import run_host
 from quorate.compat.format_1 import store as old_store
-from quorate.compat.startup import upgrading
-from quorate.compat.startup.upgrading import levels_at
 from quorate.dynamo.gossip.gossiper import GENERATION_KEY
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.transition import side_of, staged
@@ -43,6 +41,7 @@ from quorate.metadata.secrets import id_of_key
 from quorate.replica.tombstones.stamp_store import PREFIX as STAMPS_PREFIX
 from quorate.replica.tombstones.stamps import CollectionStamps
 from quorate.server.backups.parts import Part, chosen_backup, verify
+from quorate.server.cluster import upgrading
 from quorate.server.cluster.cluster_file import (
     found_cluster,
     keep_secret,
@@ -51,6 +50,7 @@ from quorate.server.cluster.cluster_file import (
     write_cluster_file,
 )
 from quorate.server.cluster.detaching import detach
+from quorate.server.cluster.upgrading import levels_at
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from quorate.server.directory.json_files import read_as, write_document

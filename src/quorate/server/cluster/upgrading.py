@@ -32,12 +32,12 @@ from quorate.adapters.transport.tls import PeerTls
 from quorate.base.errors import CallerError, PeerError, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MIN, FIRST_LEVEL, UPGRADE_ADVICE
 from quorate.compat.rings import misread_buckets
-from quorate.compat.startup import format_1
 from quorate.metadata.plans.losses import listed
 from quorate.metadata.secrets import KEY_BYTES, id_of_key
 from quorate.net.address import split_address
 from quorate.net.framing import frame_header
 from quorate.net.handshake import CANDIDATE, MAGIC, NONCE_BYTES, HandshakeRefused
+from quorate.server.cluster import format_1
 from quorate.server.cluster.cluster_file import ClusterFile, read_cluster_file, stored_cluster_file, write_cluster_file
 from quorate.server.cluster.identity import given_cluster, identify
 from quorate.server.configuration import NodeConfiguration
