@@ -2,9 +2,9 @@
 
     python benchmarks/instructions.py [--last | --release PATH] [--requests 256] [--only put,SET] [--keep FOLDER]
 
-Exits with 1 if put, get, HSET or the conditional put needs over 3% more instructions here. The release is 273ee895
-(0.10.0), because small losses add up over several releases. `--last` takes the last release instead. It comes from the
-git history, and is compiled once, in build/instructions. PATH is any checkout after `make compile`.
+Exits with 1 if any request needs over 3% more instructions here. The release is 25663e11 (0.11.0), and `--last` takes
+the last release instead. It comes from the git history, and is compiled once, in build/instructions. PATH is any
+checkout after `make compile`.
 
 Unlike times, the counts hardly depend on what else the machine does. They leave out the kernel, reading the clock, and
 waiting for memory.
@@ -44,8 +44,7 @@ sys.path.append(str(Path(__file__).parents[1]))
 from tests.releases.installed import RELEASES, ROOT, git
 
 GROWTH_MAX = 1.03
-GUARDED = ("put", "get", "HSET", "conditional put")
-BASELINE = "273ee895"
+BASELINE = "25663e11"
 NODES = ("n1", "n2", "n3")
 DEPTH = 16
 KEYS = 64
@@ -117,7 +116,7 @@ def main() -> int:
     say(f"{'instructions':20} {'release':>10} {'here':>10}  ratio")
     for name in cases:
         say(f"{name:20} {release[name]:10,.0f} {here[name]:10,.0f}  {here[name] / release[name]:.3f}")
-    grown = [name for name in cases if name.removesuffix(APART) in GUARDED and here[name] > GROWTH_MAX * release[name]]
+    grown = [name for name in cases if here[name] > GROWTH_MAX * release[name]]
     if grown:
         say(f"Grown by more than {GROWTH_MAX - 1:.0%}: {', '.join(grown)}")
     return int(bool(grown))
