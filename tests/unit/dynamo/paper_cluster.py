@@ -10,6 +10,7 @@ from quorate.base.keyspace import storage_key
 from quorate.base.members import Member
 from quorate.base.options import NodeOptions
 from quorate.dynamo.node import CODEC, DynamoNode
+from quorate.dynamo.quorum.batch_messages import ReadBatch, WriteBatch
 from quorate.dynamo.quorum.jobs import partition_of
 from quorate.dynamo.requests import GetRequest, PlainPutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketTable
@@ -34,6 +35,7 @@ class Wire:
 
     def send(self, member, message):
         if self.connected(member):
+            self.cluster.sent_kinds.add(type(message))
             (copy,) = CODEC.decode(msgspec.msgpack.encode([message]))
             self.cluster.world.at(1, lambda: self.cluster.nodes[member].on_message(self.number, copy, 0.0))
         return self.connected(member)
@@ -48,6 +50,7 @@ class Wire:
 class PaperCluster:
     def __init__(self):
         self.world, self.down, self.nodes = World(), set(), {}
+        self.sent_kinds = set()
         members = [Member(n, f"{n:032x}", f"n{n}", f"h{n}", "z", 1, f"h{n}:1", f"h{n}:2", f"h{n}:3") for n in NUMBERS]
         ring = staged(Ring("ab" * 16, 1, members, claim(None, members, 16, 3)))
         for number in NUMBERS:
@@ -136,6 +139,21 @@ def merkle_trees_find_a_record_that_only_one_replica_has(cluster):
     assert [cluster.stored(number, b"lost") for number in others] == [[b"v"], [b"v"]]
 
 
+def simultaneous_requests_travel_in_batches(cluster):
+    keys, results = [b"{batch}%d" % number for number in range(8)], []
+    node = cluster.nodes[cluster.place(keys[0])[0][0]]
+    for key in keys:
+        node.put(PlainPutRequest(b"b", key, key), results.append)
+    cluster.world.run(50)
+    assert [type(result) for result in results] == [PutResult] * 8
+    results.clear()
+    for key in keys:
+        node.get(GetRequest(b"b", key), results.append)
+    cluster.world.run(50)
+    assert sorted(result.siblings[0].value for result in results) == keys
+    assert {ReadBatch, WriteBatch} <= cluster.sent_kinds
+
+
 def gossip_reaches_every_member(cluster):
     assert all(node.gossip.facts_of(other) is not None for node in cluster.nodes.values() for other in NUMBERS)
 
@@ -145,5 +163,6 @@ if __name__ == "__main__":
     concurrent_puts_become_siblings_that_a_context_replaces(paper)
     fallbacks_take_a_put_and_hand_it_off(paper)
     merkle_trees_find_a_record_that_only_one_replica_has(paper)
+    simultaneous_requests_travel_in_batches(paper)
     gossip_reaches_every_member(paper)
     print(*sys.modules)

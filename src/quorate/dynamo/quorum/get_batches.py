@@ -13,11 +13,10 @@ import msgspec
 from quorate.base.errors import StorageError
 from quorate.dynamo.quorum.batch import Batch, Batched
 from quorate.dynamo.quorum.batch_messages import BATCHED_RECORD_BYTES_MAX, ReadBatch
-from quorate.dynamo.quorum.get_operation import outcome_of
 from quorate.dynamo.quorum.jobs import Get
 from quorate.dynamo.quorum.messages import ReadReply, WriteReply
 from quorate.dynamo.quorum.operations import Operations
-from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
+from quorate.dynamo.quorum.request_outcomes import RequestOutcomes, outcome_of
 from quorate.dynamo.versions.record import Record
 from quorate.net.messages import ABSENT_DIGEST, Status
 

@@ -22,7 +22,7 @@ from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.get_tally import ASK_ANOTHER, DONE, FAIL, FETCH, WAIT, GetTally
 from quorate.dynamo.quorum.messages import HintedRead, Read, ReadReply, Write
-from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
+from quorate.dynamo.quorum.request_outcomes import RequestOutcomes, outcome_of
 from quorate.dynamo.requests import GetReply, GetRequest, GetResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.dotted_version_vectors import context_of, live_siblings
@@ -44,12 +44,6 @@ class _Unreadable(Exception):
     def __init__(self, digest: int) -> None:
         super().__init__()
         self.digest = digest
-
-
-def outcome_of(result: GetResult) -> str:
-    """The label under which the metrics count a result."""
-    count = len(result.siblings)
-    return "ok" if count == 1 or result.collection is not None else "siblings" if count else "not_found"
 
 
 def live_result(key: bytes, record: Record | None, now_ms: int) -> GetResult:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from quorate.dynamo.parts import Parts
+from quorate.dynamo.requests import GetResult
 
 
 class RequestOutcomes:
@@ -70,3 +71,9 @@ class RequestOutcomes:
     def asked_ms(self, member: int) -> float:
         late = self._asked_late_ms
         return self._asked_ms if late is None else late.get(member, self._asked_ms)
+
+
+def outcome_of(result: GetResult) -> str:
+    """The label under which the metrics count a result."""
+    count = len(result.siblings)
+    return "ok" if count == 1 or result.collection is not None else "siblings" if count else "not_found"

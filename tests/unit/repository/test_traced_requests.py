@@ -1,0 +1,49 @@
+"""The steps of a put and a get in ARCHITECTURE.md are the ones that run under load."""
+
+import re
+import sys
+
+import pytest
+
+from tests.unit.cluster_client import session_of
+from tests.unit.resp_session import command
+from tests.unit.small_cluster import SmallCluster
+from tests.unit.source_tree import ROOT
+
+pytestmark = pytest.mark.sources
+
+
+def documented_files(heading):
+    """The files that a section names in its numbered steps, and those that it names afterwards, for other cases."""
+    section = (ROOT / "ARCHITECTURE.md").read_text().split(f"## {heading}\n")[1].split("\n## ")[0]
+    parts = section.split("\n1. ")[1].split("\n\n", 1)
+    return [re.findall(r"`([\w/]+\.py)`", part) for part in parts]
+
+
+def trace_pipeline(cluster, name, *arguments):
+    """Pipeline a command for 32 keys. Returns the replies, and the files that ran, in the order of their first call."""
+    session, files, profiler = session_of(cluster, 1), {}, sys.getprofile()
+    cluster.sent.clear()
+    sys.setprofile(lambda frame, event, argument: files.setdefault(frame.f_code.co_filename))
+    try:
+        session.connection.data_received(b"".join(command(name, f"b:{key}", *arguments) for key in range(32)))
+        cluster.world.run(5)
+    finally:
+        sys.setprofile(profiler)
+    return session.replies(), [file.rpartition("/quorate/")[2] for file in files]
+
+
+@pytest.mark.parametrize(
+    ("heading", "words", "reply", "messages"), [("A put", ("SET", "v"), b"OK", 4), ("A get", ("GET",), b"v", 2)]
+)
+def test_a_pipeline_runs_the_documented_steps_in_order(heading, words, reply, messages):
+    cluster = SmallCluster()
+    trace_pipeline(cluster, "SET", "v")  # An idle node would not batch its first request.
+    trace_pipeline(cluster, "GET")
+    replies, traced = trace_pipeline(cluster, *words)
+    steps, other_cases = documented_files(heading)
+    assert replies == [reply] * 32
+    assert len(cluster.sent) == messages
+    assert len(steps) > 3
+    assert [file for file in traced if file in steps] == steps
+    assert other_cases and not set(other_cases) & set(traced)
