@@ -37,8 +37,7 @@ class Codec:
 
     def __init__(self, *modules: ModuleType) -> None:
         found: list[Any] = [kind for module in modules for kind in vars(module).values() if _is_message(kind)]
-        # A subclass with the same tag as its base class extends that message. Tags must be unique, so drop the base.
-        replaced = [kind.__base__ for kind in found if _tag_of(kind) == _tag_of(kind.__base__)]
+        replaced = [kind.replaces for kind in found]
         kinds = [kind for kind in found if kind not in replaced]
         self.union: Any = reduce(or_, kinds)
         """The union of the message types."""
@@ -99,7 +98,3 @@ def _is_message(kind: Any) -> bool:
 def _list_decoder(element: Any) -> Callable[[Any], Any]:
     bounded: Any = Annotated[GenericAlias(list, element), msgspec.Meta(max_length=MESSAGES_MAX)]
     return msgspec.msgpack.Decoder(bounded).decode
-
-
-def _tag_of(kind: Any) -> object:
-    return kind.__struct_config__.tag

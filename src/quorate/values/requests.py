@@ -13,11 +13,11 @@ from msgspec import Meta
 from quorate.base.errors import PeerError
 from quorate.base.limits import CONTEXT_TOKEN_BYTES_MAX
 from quorate.base.ranges import Count, Number
-from quorate.dynamo.quorum.messages import ForwardPlainPut
+from quorate.dynamo.quorum.messages import ForwardPlainPut, ForwardReply
 from quorate.dynamo.requests import PlainPutRequest
 from quorate.net.checks import Checks
 from quorate.net.codec import weigh_elements
-from quorate.net.messages import LIGHT_BYTES
+from quorate.net.messages import LIGHT_BYTES, PeerRequest
 from quorate.values.elements.changes import ALWAYS, IF_UNCHANGED, Changes, are_possible
 from quorate.values.intent_types import Step
 
@@ -80,10 +80,13 @@ class PutRequest(PlainPutRequest, frozen=True):
     """Set if the writer has locked the key for a move, such as RENAME. The put is refused if the lock has expired."""
 
 
-class ForwardPut(ForwardPlainPut, frozen=True, tag=6):
-    """A put that is forwarded to its coordinator. It extends `ForwardPlainPut` to carry the full `PutRequest`."""
+class ForwardPut(PeerRequest, frozen=True, tag=6):
+    """A put that is forwarded to its coordinator, with the full `PutRequest`."""
 
     request: PutRequest
+
+    replaces = ForwardPlainPut
+    replies = (ForwardReply,)
 
     def weigh(self) -> int:
         request = self.request

@@ -38,7 +38,7 @@ from quorate.net.waits import admission, run
 
 log = logging.getLogger(__name__)
 
-_Question = TreeRoots | TreeSums | LeafKeys
+_Question = TreeRoots | TreeSums | LeafKeys | FillKeys
 
 
 class ExchangeResponder:
@@ -101,7 +101,7 @@ class ExchangeResponder:
             differing = [node for place, node in enumerate(nodes) if mine[place] != _sum_at(sums, place)]
         self._ports.transport.send(member, TreeSumsReply(message.id, status, differing))
 
-    def on_leaf_keys(self, member: int, message: LeafKeys, age_ms: float) -> None:
+    def on_leaf_keys(self, member: int, message: LeafKeys | FillKeys, age_ms: float) -> None:
         if self._expired(message, age_ms):
             return
         _check_numbers(message.leaves, self._storage.trees.leaf_count)
@@ -126,7 +126,7 @@ class ExchangeResponder:
 
         run(self._compare(message), done)
 
-    async def _compare(self, message: LeafKeys) -> LeafKeysReply:
+    async def _compare(self, message: LeafKeys | FillKeys) -> LeafKeysReply:
         """Compare this node's records in the range with the peer's list, until the reply is full."""
         comparison = Comparison(message.entries)
         records: list[tuple[bytes, bytes]] = []

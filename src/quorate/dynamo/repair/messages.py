@@ -99,11 +99,27 @@ class LeafKeys(PeerRequest, frozen=True, tag=22):
     replies = (LeafKeysReply,)
 
     def check(self, checks: Checks) -> None:
-        checks.partitions([self.partition])
-        prefix = self.partition.to_bytes(2, "big")
-        if any(bound and not bound.startswith(prefix) for bound in (self.after, self.upto)):
-            raise PeerError(f"a peer asked about keys outside of partition {self.partition}")
+        _check_range(self, checks)
 
 
-class FillKeys(LeafKeys, frozen=True, tag=170):
+class FillKeys(PeerRequest, frozen=True, tag=170):
     """A `LeafKeys` for a partition that the sender is bootstrapping. Empty `leaves` mean all leaves."""
+
+    n: Count
+    partition: Partition
+    leaves: Partitions
+    after: Bound
+    upto: Bound
+    entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=EXCHANGE_KEYS_MAX)]
+
+    replies = (LeafKeysReply,)
+
+    def check(self, checks: Checks) -> None:
+        _check_range(self, checks)
+
+
+def _check_range(message: LeafKeys | FillKeys, checks: Checks) -> None:
+    checks.partitions([message.partition])
+    prefix = message.partition.to_bytes(2, "big")
+    if any(bound and not bound.startswith(prefix) for bound in (message.after, message.upto)):
+        raise PeerError(f"a peer asked about keys outside of partition {message.partition}")

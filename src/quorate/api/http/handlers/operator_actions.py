@@ -72,25 +72,27 @@ class Loses(Request, frozen=True, kw_only=True):
     """Keep all keys, even if some transactions are half-applied."""
 
 
-class _Removal(Loses, frozen=True, kw_only=True):
+class LeaveRequest(Loses, frozen=True, kw_only=True):
+    """Remove a member, or all members in a region."""
+
     stopped: bool = False
     """The member has stopped permanently, and data that only it holds is given up. This is refused if the member
     answers."""
     even_if_running: bool = False
     """With `stopped`, proceed even if the member answers."""
-
-
-class LeaveRequest(_Removal, frozen=True, kw_only=True):
-    """Remove a member, or all members in a region."""
-
     node: NodeName | msgspec.UnsetType = msgspec.UNSET
     region: Label | msgspec.UnsetType = msgspec.UNSET
     """A region whose members all leave. Give either this or `node`."""
 
 
-class ReplaceRequest(_Removal, frozen=True, kw_only=True):
+class ReplaceRequest(Loses, frozen=True, kw_only=True):
     """Replace a member with a candidate."""
 
+    stopped: bool = False
+    """The member has stopped permanently, and data that only it holds is given up. This is refused if the member
+    answers."""
+    even_if_running: bool = False
+    """With `stopped`, proceed even if the member answers."""
     node: NodeName
     by: NodeName
 
@@ -144,7 +146,7 @@ async def replace(call: Call) -> web.StreamResponse:
     return await _remove(call, MembershipChange("replace", request.node, by=request.by), request)
 
 
-async def _remove(call: Call, change: MembershipChange, how: _Removal) -> web.StreamResponse:
+async def _remove(call: Call, change: MembershipChange, how: LeaveRequest | ReplaceRequest) -> web.StreamResponse:
     change = structs.replace(change, stopped=how.stopped, even_if_running=how.even_if_running, remedy=_remedy(how))
     return await _grant(call, change, how.commit)
 

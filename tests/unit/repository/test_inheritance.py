@@ -1,0 +1,34 @@
+"""A reader finds a class's behaviour in at most three classes of ours. Exception classes may be deeper."""
+
+import importlib
+
+import pytest
+
+from tests.unit.source_tree import PACKAGE, TESTING, source_files
+
+ANCESTORS_MAX = 2
+
+
+def is_ours(kind):
+    return str(kind.__module__).partition(".")[0] in (PACKAGE, TESTING)
+
+
+def descendants(kind):
+    for child in type.__subclasses__(kind):
+        yield child
+        yield from descendants(child)
+
+
+@pytest.mark.extended
+def test_no_class_has_more_than_two_ancestors_of_ours():
+    for file in source_files("src"):
+        name = file.path.removeprefix("src/").removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+        if not name.endswith("__main__"):
+            importlib.import_module(name)
+    ancestors = {
+        kind: list(filter(is_ours, kind.__mro__[1:]))
+        for kind in descendants(object)
+        if is_ours(kind) and not issubclass(kind, BaseException)
+    }
+    assert len(ancestors) > 500, "the classes were found"
+    assert {kind: found for kind, found in ancestors.items() if len(found) > ANCESTORS_MAX} == {}
