@@ -15,6 +15,7 @@ DAYS: Final = "days"
 BIT_FLIP: Final = "bit flip"
 BAD_BLOCK: Final = "bad block"
 BLACKOUT: Final = "blackout"
+FAILOVER: Final = "failover"
 DISK_FULL: Final = "disk full"
 DISK_ERROR: Final = "disk error"
 READ_ONLY: Final = "read only"
@@ -64,13 +65,17 @@ KINDS: Final = (
     *OF_REGIONS,
 )
 """Those that a run draws from by default."""
-ALL_KINDS: Final = (*KINDS, BAD_BLOCK, BLACKOUT)
+ALL_KINDS: Final = (*KINDS, BAD_BLOCK, BLACKOUT, FAILOVER)
 
 
 def enabled(kinds: Sequence[str], streams: Streams) -> list[str]:
-    """Which of `kinds` may occur with this seed: about half of them, or the one that was asked for."""
+    """Which of `kinds` may occur with this seed: about half of them, or the one that was asked for.
+
+    Failovers come on top of that choice.
+    """
+    is_single = len([kind for kind in kinds if kind != FAILOVER]) == 1
     return [
         kind
         for kind in ALL_KINDS
-        if kind in kinds and (len(kinds) == 1 or streams.stream("faults", "enabled", kind).chance(0.5))
+        if kind in kinds and (is_single or kind == FAILOVER or streams.stream("faults", "enabled", kind).chance(0.5))
     ]

@@ -13,11 +13,13 @@ from quorate_testing.sim.days import Clients, Days
 from quorate_testing.sim.disk import Picture
 from quorate_testing.sim.faults.bad_blocks import BadBlocks
 from quorate_testing.sim.faults.failing_disks import FailingDisks
+from quorate_testing.sim.faults.failovers import Failovers
 from quorate_testing.sim.faults.hardware import HardwareFaults
 from quorate_testing.sim.faults.kinds import (
     ALL_KINDS,
     BLACKOUT,
     DAYS,
+    FAILOVER,
     MEMBERSHIP,
     OF_REGIONS,
     PROPERTIES,
@@ -54,7 +56,7 @@ class Faults:
         self._named = {"f": 0, "d": 0}
         """The first letter of names → how many there were."""
         self._mean_interval_ms = rng.uniform(400.0, 3_000.0)
-        others = (BLACKOUT, DAYS, MEMBERSHIP, PROPERTIES, *(() if cluster.layout.regions else OF_REGIONS))
+        others = (BLACKOUT, DAYS, FAILOVER, MEMBERSHIP, PROPERTIES, *(() if cluster.layout.regions else OF_REGIONS))
         self._drawn = [kind for kind in self.enabled if kind not in others]
         self._days = Days(cluster, workload)
         self.processes = ProcessFaults(scene)
@@ -73,11 +75,13 @@ class Faults:
             **RegionFaults(scene, self.processes).injectors(),
             DAYS: self._begin_days,
         }
-        assert {*self._inject, BLACKOUT, MEMBERSHIP, PROPERTIES} == {*ALL_KINDS}
+        assert {*self._inject, BLACKOUT, FAILOVER, MEMBERSHIP, PROPERTIES} == {*ALL_KINDS}
 
     def start(self) -> None:
         self.scene.running = True
         self._schedule()
+        if FAILOVER in self.enabled:
+            Failovers(self.scene, self.processes).schedule_next()
         if DAYS in self.enabled:
             self.scene.later(self._days_rng.uniform(2_000.0, 12_000.0), self._tell_of_days)
 

@@ -1,0 +1,72 @@
+"""Takes the leader away from a replica group, again and again, while it has an undecided write.
+
+Faults at random times seldom fall into a round, and most last so long that a run has only a few takeovers. These are
+aimed and brief. They leave little calm for anything else, so they occur only if the options name them.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from quorate_testing.sim.faults.kinds import FAILOVER
+from quorate_testing.sim.faults.processes import ProcessFaults
+from quorate_testing.sim.faults.scene import Occurrence, Scene
+
+PAUSE_MS: Final = 200.0
+"""The mean time from the end of one failover to the next."""
+LOOK_INTERVAL_MS: Final = 0.5
+LAGS_MS: Final = (0.0, 30.0, 300.0)
+"""How long one follower gets nothing from the leader beforehand. The longest lag spans checkpoints."""
+ABSENCES_MS: Final = (100.0, 700.0)
+KILLED_SHARE: Final = 0.2
+
+
+class Failovers:
+    def __init__(self, scene: Scene, processes: ProcessFaults) -> None:
+        self._scene = scene
+        self._cluster = scene.cluster
+        self._processes = processes
+        self._count = 0
+
+    def schedule_next(self) -> None:
+        self._count += 1
+        fault = self._scene.occurrence(f"l{self._count}")
+        if fault is None:
+            self._scene.later(PAUSE_MS, self.schedule_next)
+        else:
+            self._scene.later(fault.rng.exponential(PAUSE_MS), partial(self._await_write, fault))
+
+    def _writing_leaders(self) -> list[tuple[int, tuple[int, ...]]]:
+        """(leader, voters) of each group with followers and an undecided write."""
+        return [
+            (number, tail.voters)
+            for number, machine in self._cluster.machines.items()
+            if machine.node is not None
+            for tail in machine.node.storage.tails.busy
+            if tail.promised.proposer == number and len(tail.voters) > 1
+            if tail.stable < tail.last.step and tail.entries[-1].records
+        ]
+
+    def _await_write(self, fault: Occurrence) -> None:
+        scene, rng, found = self._scene, fault.rng, self._writing_leaders()
+        if not found:
+            scene.later(LOOK_INTERVAL_MS, partial(self._await_write, fault))
+            return
+        leader, voters = rng.choice(found)
+        followers = rng.sample([voter for voter in voters if voter != leader], len(voters) - 1)
+        lag_ms, absence_ms = rng.choice(LAGS_MS), rng.uniform(*ABSENCES_MS)
+        scene.note(fault, FAILOVER, f"n{leader} of {voters} in {lag_ms} ms, while n{followers[0]} lags")
+        scene.block([(leader, followers[0])], lag_ms + absence_ms)
+        scene.later(lag_ms, partial(self._strike, fault, leader, followers, absence_ms))
+        scene.later(lag_ms + absence_ms, self.schedule_next)
+
+    def _strike(self, fault: Occurrence, leader: int, followers: list[int], absence_ms: float) -> None:
+        scene, cluster, rng = self._scene, self._cluster, fault.rng
+        scene.block([link for other in followers for link in ((leader, other), (other, leader))], absence_ms)
+        # These followers notice the failure immediately. The leader does not, and goes on.
+        for follower in rng.sample(followers, 1 + rng.below(len(followers))):
+            cluster.network.reset(follower, leader)
+        if rng.chance(KILLED_SHARE) and cluster.machines[leader].up:
+            cluster.kill(leader)
+            scene.later(absence_ms, partial(self._processes.start, leader))
