@@ -32,7 +32,7 @@ from quorate.cli.nodes.local_cluster import LocalCluster, plan_cluster
 from tests.forked import Forked, run_forked
 from tests.free_ports import BLOCKS_MAX, locked_blocks
 from tests.programs import need
-from tests.sampling import beyond_the_sample
+from tests.sampling import SEED_VARIABLE, beyond_the_sample, pin_sample_seed
 from tests.steady_clock import steady_time
 
 hypothesis.settings.register_profile("fixed", derandomize=True, deadline=None)
@@ -64,6 +64,14 @@ ENVIRONMENT = {
 """Of processes under test: what the one who runs the tests has set for other clusters must not reach them."""
 
 
+def pytest_configure() -> None:
+    pin_sample_seed()  # Before the workers start: all must select the same cases, even if a source is edited now.
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    terminalreporter.write_line(f"To repeat this sample of the tables' cases, set {SEED_VARIABLE}={pin_sample_seed()}")
+
+
 def pytest_sessionstart() -> None:
     """Collecting creates millions of objects that stay. The garbage collector would scan them again and again."""
     settle_garbage_collector()
@@ -76,7 +84,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 @pytest.hookimpl(tryfirst=True)  # Before `-m` selects by the markers.
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
-    for item in beyond_the_sample(items):
+    for item in beyond_the_sample(items, pin_sample_seed()):
         item.add_marker("slow")
     if COMPILED:  # An extension module cannot be patched.
         skip = pytest.mark.skip(reason="replaces what is compiled; run with QUORATE_PURE=1")

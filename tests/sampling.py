@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
+from random import Random
 from typing import Any
-from zlib import crc32
 
 import pytest
 from hypothesis import settings
@@ -16,6 +17,7 @@ from hypothesis import settings
 import quorate
 import quorate_testing
 
+SEED_VARIABLE = "SAMPLE_SEED"
 _DEFAULT_EXAMPLES = 100
 _GUARANTEES = Path(__file__).with_name("guarantees")
 
@@ -30,7 +32,14 @@ def first_of(cases: Iterable[Any], count: int = 1, rest: pytest.MarkDecorator = 
     return [case if place < count else pytest.param(case, marks=rest) for place, case in enumerate(cases)]
 
 
-def beyond_the_sample(items: list[pytest.Function]) -> Iterator[pytest.Function]:
+def pin_sample_seed() -> str:
+    """Return the seed of this run's samples. It goes into the environment, so that parallel workers inherit it."""
+    if not os.environ.get(SEED_VARIABLE):
+        os.environ[SEED_VARIABLE] = str(seed_of_the_sources())
+    return os.environ[SEED_VARIABLE]
+
+
+def beyond_the_sample(items: list[pytest.Function], seed: str) -> Iterator[pytest.Function]:
     """The cases of sampled tables that are left to the slow tier.
 
     The marker `sample(n)` keeps n cases. In tests/guarantees nearly every case builds its own cluster, so a table there
@@ -45,17 +54,18 @@ def beyond_the_sample(items: list[pytest.Function]) -> Iterator[pytest.Function]
         elif _GUARANTEES in item.path.parents and not item.get_closest_marker("every_case"):
             tables[item.function, 1].append(item)
     for (_, count), cases in tables.items():
-        chosen = _varied(cases, count)
+        chosen = _varied(cases, count, seed)
         yield from [case for place, case in enumerate(cases) if place not in chosen]
 
 
-def _varied(cases: list[pytest.Function], count: int) -> list[int]:
-    """The places of `count` cases that share few arguments. The test's name selects the first, so tests differ."""
+def _varied(cases: list[pytest.Function], count: int, seed: str) -> list[int]:
+    """The places of `count` cases that share few arguments. The seed and the test's name select the first."""
     arguments = [[(name, id(value)) for name, value in case.callspec.params.items()] for case in cases]
     chosen: list[int] = []
     uses: Counter[tuple[str, int]] = Counter()
+    first = Random(f"{seed} {cases[0].originalname}").randrange(len(cases))
     for turn in range(min(count, len(cases))):
-        aim = (crc32(cases[0].originalname.encode()) + turn * len(cases) // count) % len(cases)
+        aim = (first + turn * len(cases) // count) % len(cases)
         others = (place for place in range(len(cases)) if place not in chosen)
         *_, best = min((sum(uses[one] for one in arguments[place]), abs(place - aim), place) for place in others)
         chosen.append(best)

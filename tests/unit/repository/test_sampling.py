@@ -1,0 +1,42 @@
+"""The sample of a table's cases changes with its seed, and the seed repeats it."""
+
+import itertools
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from tests.sampling import SEED_VARIABLE, beyond_the_sample, pin_sample_seed, seed_of_the_sources
+
+CASES = [
+    SimpleNamespace(
+        function=print,
+        originalname="test_table",
+        callspec=SimpleNamespace(params={"row": row, "column": column}),
+        get_closest_marker={"sample": pytest.mark.sample(2)}.get,
+    )
+    for row, column in itertools.product(range(4), range(3))
+]
+
+
+def sample(seed):
+    left_out = list(beyond_the_sample(CASES, str(seed)))
+    return {place for place, case in enumerate(CASES) if case not in left_out}
+
+
+def test_a_seed_repeats_its_sample():
+    assert all(sample(seed) == sample(seed) and len(sample(seed)) == 2 for seed in range(10))
+
+
+def test_every_case_is_in_some_sample():
+    assert set().union(*map(sample, range(100))) == set(range(len(CASES)))
+
+
+def test_the_seed_comes_from_the_sources_and_reaches_the_workers(monkeypatch):
+    monkeypatch.delenv(SEED_VARIABLE)
+    assert pin_sample_seed() == str(seed_of_the_sources()) == os.environ[SEED_VARIABLE]
+
+
+def test_a_given_seed_overrides_the_sources(monkeypatch):
+    monkeypatch.setenv(SEED_VARIABLE, "7")
+    assert pin_sample_seed() == "7"
