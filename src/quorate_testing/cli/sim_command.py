@@ -22,11 +22,12 @@ from quorate_testing.cli.sim_batch import simulate
 from quorate_testing.cli.sim_story import shrink_and_tell, tell
 from quorate_testing.sim.element_client import CLIENTS_MAX
 from quorate_testing.sim.faults.kinds import ALL_KINDS, KINDS
-from quorate_testing.sim.mixed.features import FEATURES
-from quorate_testing.sim.mutants.registry import mutants
+from quorate_testing.sim.mixed import features as mixed
+from quorate_testing.sim.mutants.registry import ALIASES, mutants
 from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.replay import names_of
 from quorate_testing.sim.shrink import RUNS_MAX as SHRINK_RUNS_DEFAULT
+from quorate_testing.sim.transactions import features as transactions
 from quorate_testing.sim.transcript import SUBJECTS
 
 RUNS_MAX = 1_000_000
@@ -46,7 +47,15 @@ def _fault_kinds(_context: click.Context, _parameter: click.Parameter, text: str
 
 
 def _features(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
-    return _listed(text, FEATURES, "feature")
+    return _listed(text, tuple(dict.fromkeys((*mixed.FEATURES, *transactions.FEATURES))), "feature")
+
+
+def _check_features(options: SimOptions) -> None:
+    known = {"mixed": mixed.FEATURES, "transactions": transactions.FEATURES}
+    for feature in options.features:
+        if feature not in known.get(options.workload, ()):
+            workload = next(name for name, features in known.items() if feature in features)
+            raise click.UsageError(f"'{feature}' belongs to the {workload} workload; add --workload {workload}")
 
 
 def _subjects(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
@@ -61,6 +70,7 @@ def _fault_names(_context: click.Context, _parameter: click.Parameter, text: str
 
 
 def _mutant(_context: click.Context, _parameter: click.Parameter, name: str) -> str:
+    name = ALIASES.get(name, name)
     if name and name not in mutants():
         raise click.BadParameter(f"unknown mutant '{name}'; there are: {', '.join(mutants())}")
     return name
@@ -83,7 +93,12 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
     "transactions: several keys at once, under every fault. buckets: deletes, loads and rollbacks. "
     "tables: DynamoDB's API, indexes and change feeds.",
 )
-@click.option("--features", callback=_features, metavar="A,B,…", help="Of `mixed`. By default each seed chooses.")
+@click.option(
+    "--features",
+    callback=_features,
+    metavar="A,B,…",
+    help="Parts of `mixed` or `transactions`. By default each seed chooses.",
+)
 @click.option(
     "--level",
     type=click.IntRange(1, FEATURE_LEVEL_MAX),
@@ -152,8 +167,7 @@ def sim_command(
     chosen = {name: count or 0 for name, count in counts.items()}
     options = msgspec.convert({**settings, **chosen, "skipped": skip}, SimOptions)
     _check_modes(seed, runs, trace, shrink, twice, as_json, report, bool(about or only))
-    if options.features and options.workload != "mixed":
-        raise click.UsageError("--features belongs to the mixed workload; add --workload mixed")
+    _check_features(options)
     first = secrets.randbelow(SEEDS_RANGE) if seed is None else seed
     if options.mutant:
         run_upon_sources()  # A planted bug replaces functions, and those of an extension cannot be replaced.

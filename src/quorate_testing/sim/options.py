@@ -47,7 +47,7 @@ class SimOptions(msgspec.Struct, frozen=True):
     `transactions`: several keys at once, under every fault (`transactions`). `buckets`: deletes, loads and rollbacks
     (`bucket_epochs`). `tables`: DynamoDB's API, indexes and change feeds (`tables`)."""
     features: tuple[str, ...] = ()
-    """Of the mixed workload; empty: the seed chooses."""
+    """The parts of the mixed or transactions workload to run; empty: the seed chooses."""
     level: int = 0
     """The cluster's feature level; 0: the highest."""
     small_pages: bool = False

@@ -20,7 +20,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from quorate._compiled import run_upon_sources
 from quorate_testing.sim.mutants.document import MutantFacts, MutantFound, found
 from quorate_testing.sim.mutants.hunt import SEEDS_MAX, hunt_ranges
-from quorate_testing.sim.mutants.registry import Mutant, mutants
+from quorate_testing.sim.mutants.registry import ALIASES, Mutant, mutants
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -70,6 +70,7 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes [one per core]")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the facts there, too")
     options = parser.parse_args(arguments)
+    options.names = [ALIASES.get(name, name) for name in options.names]
     unknown = [name for name in options.names if name not in mutants()]
     if unknown:
         parser.error(f"unknown mutant '{unknown[0]}'; there are: {', '.join(mutants())}")

@@ -152,8 +152,8 @@ def an_empty_store_answers_as_if_it_were_filled(patches: Patches) -> None:
     "it needs several faults at the same time; a scenario covers it",
 )
 def a_new_disk_is_filled_from_whoever_is_there(patches: Patches) -> None:
-    def awaited(replicas: Any, compared: Any, lost: Any, down: Any, quorums: Any) -> Any:
-        found = genuine(replicas, compared, lost, down, quorums)
+    def awaited(replicas: Any, compared: Any, lost: Any, down: Any, *rest: Any) -> Any:
+        found = genuine(replicas, compared, lost, down, *rest)
         return [] if compared and all(member in down for member in found) else found
 
     genuine = patches.replace(bootstrap, "sources_awaited", awaited)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -15,27 +16,74 @@ from quorate.node.consistent.groups.programs import GroupKeys
 from quorate.node.consistent.groups.service import Groups
 from quorate.replica.registers.tail import Fate, Tail
 from quorate.replica.registers.tail_store import TailStore
+from quorate.values.registers.register_types import NO_BALLOT
 from quorate.values.registers.register_values import RegisterValue
+from quorate_testing.sim.faults.kinds import BLACKOUT, MEMBERSHIP
 from quorate_testing.sim.mutants.patches import Patches
+from quorate_testing.sim.mutants.registers import FAILOVERS, WHY, WIPED, with_registers
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
+from quorate_testing.sim.transactions.features import APPENDS, BACKUP, CONTENTION
 
 CHECKS: Final = ("serial", "bank", "atomic", "register")
-OPTIONS: Final = SimOptions(workload="transactions", seconds=4, nodes=3, level=10)
-WHY: Final = "only this workload has transactions"
+CHANGING: Final = with_registers(seconds=8, nodes=4, faults=(MEMBERSHIP,))
+_transactions: Final = partial(
+    SimOptions, workload="transactions", seconds=1, clients=6, features=(APPENDS, CONTENTION)
+)
+ONE_GROUP: Final = _transactions(nodes=3, faults=())
+SEVERAL_GROUPS: Final = _transactions(nodes=4, faults=())
+DARK: Final = _transactions(nodes=3, durability="os", faults=(BLACKOUT,))
+BACKED_UP: Final = replace(ONE_GROUP, seconds=2.5, clients=3, features=(APPENDS, CONTENTION, BACKUP))
 SCENARIO: Final = "it needs faults within milliseconds of a write; a scenario covers it"
 
 
-@mutant("A voter accepts entries from a term below the one that it has promised.", CHECKS, OPTIONS, WHY, SCENARIO)
+@mutant("A voter accepts entries from a term below the one that it has promised.", CHECKS, FAILOVERS, WHY)
 def a_voter_follows_a_deposed_leader(patches: Patches) -> None:
     def on_accept(self: Any, member: int, message: Any, tail: Tail, age_ms: float) -> bool:
-        tail.promised = message.term
+        if tail.has(message.previous) and message.previous.step >= tail.floor.step and message.entries:
+            tail.promised = message.term  # Other messages would only trip a check of the tail.
         return bool(genuine(self, member, message, tail, age_ms))
 
     genuine = patches.replace(Follower, "on_accept", on_accept)
 
 
-@mutant("A new leader keeps its own tail, although a voter has a later one.", CHECKS, OPTIONS, WHY, SCENARIO)
+@mutant("A restarted voter forgets the term that it has promised.", CHECKS, FAILOVERS, WHY, SCENARIO)
+def promises_on_registers_are_forgotten_at_a_restart(patches: Patches) -> None:
+    def load(self: Any) -> None:
+        genuine(self)
+        for tail in self.tails.values():
+            tail.promised = NO_BALLOT
+
+    genuine = patches.replace(TailStore, "_load", load)
+
+
+@mutant("A minority of the voters elects a leader and decides its entries.", CHECKS, FAILOVERS, WHY)
+def a_minority_decides(patches: Patches) -> None:
+    def begin_term(self: Any, *arguments: Any) -> None:
+        genuine(self, *arguments)
+        self.majority = max(1, self.majority - 1)
+
+    genuine = patches.replace(Leader, "__init__", begin_term)
+
+
+@mutant("A term goes on, and its votes count, after the ring has changed.", CHECKS, CHANGING, WHY, SCENARIO)
+def rounds_outlive_their_ring(patches: Patches) -> None:
+    def on_ring(self: Any) -> None:
+        groups, self.groups = self.groups, {}
+        genuine_on_ring(self)
+        self.groups = groups
+
+    def receive(self: Any, handle: Any, member: int, message: Any, age_ms: float) -> None:
+        if message.ring_version < self._view.version and message.voters in self.groups:
+            handle(member, message, self.groups[message.voters], age_ms)
+        else:
+            genuine_receive(self, handle, member, message, age_ms)
+
+    genuine_on_ring = patches.replace(Groups, "on_ring", on_ring)
+    genuine_receive = patches.replace(Groups, "_receive", receive)
+
+
+@mutant("A new leader keeps its own tail, although a voter has a later one.", CHECKS, FAILOVERS, WHY)
 def a_takeover_ignores_other_tails(patches: Patches) -> None:
     def on_promise(self: Any, member: int, promise: Any) -> None:
         genuine(self, member, replace(promise, last=min(promise.last, self.tail.last), entries=[]))
@@ -43,17 +91,17 @@ def a_takeover_ignores_other_tails(patches: Patches) -> None:
     genuine = patches.replace(Leader, "on_promise", on_promise)
 
 
-@mutant("A voter that has lost its disk counts in a takeover like any other.", CHECKS, OPTIONS, WHY, SCENARIO)
+@mutant("A voter that has lost its disk counts in a takeover like any other.", CHECKS, WIPED, WHY)
 def a_forgetful_voter_counts_in_a_takeover(patches: Patches) -> None:
     patches.replace(TailStore, "remembers", lambda self, tail: True)
 
 
-@mutant("A leader replies without hearing from a majority.", CHECKS, OPTIONS, WHY, SCENARIO)
+@mutant("A leader replies without hearing from a majority.", CHECKS, FAILOVERS, WHY)
 def a_leader_replies_alone(patches: Patches) -> None:
     patches.replace(Leader, "_reached", lambda self, own, numbers: own)
 
 
-@mutant("A transaction is acknowledged before a majority has synced it.", CHECKS, OPTIONS, WHY, SCENARIO)
+@mutant("A transaction is acknowledged before a majority has synced it.", CHECKS, DARK, WHY)
 def a_commit_is_not_synced(patches: Patches) -> None:
     def hold(self: Any, reply: Any, synced: bool, origin: int) -> None:
         genuine(self, reply, False, origin)
@@ -61,7 +109,7 @@ def a_commit_is_not_synced(patches: Patches) -> None:
     genuine = patches.replace(Leader, "hold", hold)
 
 
-@mutant("A leader stores the records of an entry that is not decided.", CHECKS, OPTIONS, WHY, SCENARIO)
+@mutant("A leader stores the records of an entry that is not decided.", CHECKS, FAILOVERS, WHY)
 def undecided_entries_are_applied(patches: Patches) -> None:
     def checkpoint(self: Any) -> None:
         self._store.apply(self.tail, self.tail.last.step)
@@ -70,7 +118,7 @@ def undecided_entries_are_applied(patches: Patches) -> None:
     genuine = patches.replace(Leader, "checkpoint", checkpoint)
 
 
-@mutant("Entries are dropped although only the leader has applied them.", CHECKS, OPTIONS, WHY, SCENARIO)
+@mutant("Entries are dropped although only the leader has applied them.", CHECKS, FAILOVERS, WHY)
 def the_floor_rises_too_early(patches: Patches) -> None:
     def raise_floor(self: Any, limit: int) -> None:
         self._store.raise_floor(self.tail, self.tail.ballot_at(self.tail.stable))
@@ -78,12 +126,12 @@ def the_floor_rises_too_early(patches: Patches) -> None:
     patches.replace(Leader, "raise_floor", raise_floor)
 
 
-@mutant("A leader relies on its own storage, although it has missed writes.", CHECKS, OPTIONS, WHY, SCENARIO)
+@mutant("A leader relies on its own storage, although it has missed writes.", CHECKS, FAILOVERS, WHY)
 def an_incomplete_leader_trusts_its_storage(patches: Patches) -> None:
     patches.replace(Loads, "is_complete", lambda self, key, scheme: True)
 
 
-@mutant("A plan's new replicas do not get what the former group writes meanwhile.", CHECKS, OPTIONS, WHY, SCENARIO)
+@mutant("A plan's new replicas do not get what the former group writes meanwhile.", CHECKS, CHANGING, WHY)
 def a_group_copies_nothing_to_its_successors(patches: Patches) -> None:
     async def copy(self: Any, key: bytes, body: bytes) -> bool:
         return True
@@ -91,23 +139,17 @@ def a_group_copies_nothing_to_its_successors(patches: Patches) -> None:
     patches.replace(Copier, "_copy", copy)
 
 
-@mutant(
-    "A group serves the keys that a plan gives it before their former group has drained.",
-    CHECKS,
-    OPTIONS,
-    WHY,
-    SCENARIO,
-)
+@mutant("A group serves the keys that a plan gives it before their former group has drained.", CHECKS, CHANGING, WHY)
 def a_group_does_not_wait_for_its_predecessor(patches: Patches) -> None:
     patches.replace(Groups, "_has_inherited", lambda self, placement: True)
 
 
-@mutant("A write whose term has ended runs again, although its entry was decided.", CHECKS, OPTIONS, WHY, SCENARIO)
+@mutant("A write whose term has ended runs again, although its entry was decided.", CHECKS, FAILOVERS, WHY)
 def an_orphan_always_runs_again(patches: Patches) -> None:
     patches.replace(Tail, "fate_of", lambda self, ballot: Fate.LOST)
 
 
-@mutant("A repeated commit does not find the reply to its first attempt.", CHECKS, OPTIONS, WHY, SCENARIO)
+@mutant("A repeated commit does not find the reply to its first attempt.", CHECKS, FAILOVERS, WHY)
 def a_repeated_commit_runs_again(patches: Patches) -> None:
     def earlier(self: Any, delivery: Any) -> None:
         genuine(self, delivery)
@@ -115,18 +157,18 @@ def a_repeated_commit_runs_again(patches: Patches) -> None:
     genuine = patches.replace(RegisterValue, "earlier", earlier)
 
 
-@mutant("A record from before the group is shown without being decided again.", CHECKS, OPTIONS, WHY, SCENARIO)
+@mutant("A record from before the group is shown without being decided again.", CHECKS, FAILOVERS, WHY, SCENARIO)
 def old_proposals_are_taken_as_decided(patches: Patches) -> None:
     for module in (executor, key_writes):
         patches.replace(module, "is_group_ballot", lambda ballot: True)
 
 
-@mutant("Listings and backups read storage without waiting for the tails.", CHECKS, OPTIONS, WHY, SCENARIO)
+@mutant("Listings and backups read storage without waiting for the tails.", ("backup",), BACKED_UP, WHY)
 def readers_ignore_the_tails(patches: Patches) -> None:
     patches.replace(TailStore, "_wait", lambda self, tails, then: then(True))
 
 
-@mutant("A follower passes on an early reply although it has refused its entry.", CHECKS, OPTIONS, WHY, SCENARIO)
+@mutant("A follower passes on an early reply although it has refused its entry.", CHECKS, FAILOVERS, WHY)
 def a_refused_early_reply_is_passed_on(patches: Patches) -> None:
     def pass_on(self: Any, member: int, message: Any, is_stored: bool) -> None:
         genuine(self, member, message, True)
@@ -134,13 +176,11 @@ def a_refused_early_reply_is_passed_on(patches: Patches) -> None:
     genuine = patches.replace(Follower, "pass_on", pass_on)
 
 
-@mutant("A program that the leader declines keeps the writes that it has made.", CHECKS, OPTIONS, WHY, SCENARIO)
+@mutant("A program that the leader declines keeps the writes that it has made.", CHECKS, SEVERAL_GROUPS, WHY)
 def a_declined_program_keeps_its_writes(patches: Patches) -> None:
     patches.replace(GroupKeys, "roll_back", lambda self, savepoint: None)
 
 
-@mutant(
-    "A commit in one round does not check the keys that it has only read.", CHECKS, replace(OPTIONS, faults=()), WHY
-)
+@mutant("A commit in one round does not check the keys that it has only read.", CHECKS, ONE_GROUP, WHY)
 def one_round_commits_ignore_their_reads(patches: Patches) -> None:
     patches.replace(commits, "_refusal", lambda puts, writes, locked: None)

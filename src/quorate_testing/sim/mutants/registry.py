@@ -33,6 +33,7 @@ SUBJECTS: Final = (
     "rings",
     "incarnations",
     "buckets",
+    "registers",
     "groups",
     "regions",
     "data_model",
@@ -40,6 +41,14 @@ SUBJECTS: Final = (
     "bucket_generations",
     "tables",
 )
+ALIASES: Final = {
+    "a-replica-accepts-below-its-promise": "a-voter-follows-a-deposed-leader",
+    "an-outbid-change-is-made-twice": "an-orphan-always-runs-again",
+    "only-one-side-decides": "a-group-copies-nothing-to-its-successors",
+    "a-repaired-copy-counts-as-a-vote": "a-get-ignores-the-tails",
+    "registers-are-merged-by-time": "writes-of-a-round-share-a-ballot",
+}
+"""Released names of bugs in the consensus of 0.10, each with the closest bug of replica groups."""
 PLAIN: Final = SimOptions()
 """The swarm as `quorate sim` runs it: nothing is chosen for the mutant's sake."""
 SHORT: Final = SimOptions(seconds=20)
@@ -103,7 +112,7 @@ def hunted() -> dict[str, Mutant]:
 
 def named(name: str) -> Mutant:
     """The mutant of this name; raises `CallerError`."""
-    found = mutants().get(name)
+    found = mutants().get(ALIASES.get(name, name))
     if found is None:
         raise CallerError(f"there is no mutant '{name}'; `quorate sim --mutants` lists them: {', '.join(mutants())}")
     return found

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from quorate.data.transactions.attempts import Attempts
 from quorate.dynamo.requests import GetRequest
 from quorate.node.consistent import proposals
+from quorate.node.consistent.groups import executor
 from quorate.node.consistent.transactions import committer
 from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.recovery import Recovery
@@ -17,22 +18,23 @@ from quorate.values.elements.changes import ALWAYS
 from quorate.values.registers.register_values import RegisterValue
 from quorate.values.requests import PutRequest
 from quorate.values.transactions import intents
-from quorate.values.transactions.protocol import ABORTED, CHECK, OPEN, CommitRequest
+from quorate.values.transactions.protocol import ABORTED, CHECK, OPEN, PREPARE, WRITE, CommitRequest
 from quorate_testing.sim.faults.kinds import BLACKOUT
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
-from quorate_testing.sim.transactions import run
+from quorate_testing.sim.transactions.features import APPENDS, BACKUP, BANK, CONTENTION, FORCE
 
-_options: Final = partial(SimOptions, workload="transactions")
-"""At this level, every transaction of several keys uses intents."""
-CALM: Final = _options(seconds=4, clients=8, faults=())
-WIDE: Final = _options(seconds=2.5, nodes=7, clients=16, faults=())
+_options: Final = partial(SimOptions, workload="transactions", nodes=5, clients=8, features=(APPENDS, CONTENTION))
+"""Five nodes form several groups, so most transactions use intents."""
+CALM: Final = _options(seconds=0.5, faults=())
+TRANSFERS: Final = _options(seconds=0.7, faults=(), features=(BANK, CONTENTION))
+KILLED: Final = _options(seconds=2, faults=("kill",))
+PAUSED: Final = _options(seconds=10, nodes=7, faults=("pause",), features=(BANK,))
+BACKED_UP: Final = _options(seconds=0.8, nodes=7, clients=4, faults=(), features=(BANK, CONTENTION, BACKUP))
 """Keys with different replicas are copied at different moments."""
-STRUCK: Final = _options(seconds=10, nodes=5, faults=("kill", "pause", "isolate", "one way"))
-PAUSED: Final = _options(seconds=10, nodes=7, faults=("pause",))
-BRIEF: Final = _options(seconds=0.5, nodes=5, faults=())
-DARK: Final = _options(seconds=2, nodes=7, clients=2, durability="os", faults=(BLACKOUT,))
+FORCED: Final = _options(seconds=0.1, faults=(), features=(BANK, FORCE))
+DARK: Final = _options(seconds=1, nodes=7, clients=3, durability="os", faults=(BLACKOUT,))
 WHY: Final = "only this workload has transactions"
 CHECKS: Final = ("serial", "bank", "atomic")
 
@@ -80,7 +82,7 @@ def an_abort_does_not_write_the_primary(patches: Patches) -> None:
     genuine = patches.replace(intents, "_verdict", verdict)
 
 
-@mutant("A read returns the value under an intent without asking the primary.", CHECKS, STRUCK, WHY)
+@mutant("A read returns the value under an intent without asking the primary.", CHECKS, PAUSED, WHY)
 def reads_ignore_intents(patches: Patches) -> None:
     patches.replace(intents, "_get_under", lambda intent, value, request: value.apply(request))
 
@@ -89,14 +91,13 @@ def reads_ignore_intents(patches: Patches) -> None:
 def writes_ignore_intents(patches: Patches) -> None:
     def apply(value: RegisterValue, request: GetRequest | PutRequest) -> Any:
         result = genuine(value, request)
-        return (
-            value.apply(request) if isinstance(result, intents.Blocked) and isinstance(request, PutRequest) else result
-        )
+        is_write = isinstance(request, PutRequest) and (request.step is None or request.step.action == WRITE)
+        return value.apply(request) if is_write and isinstance(result, intents.Blocked) else result
 
     genuine = patches.replace(intents, "apply", apply)
 
 
-@mutant("A transaction that only reads does not check its keys a second time.", CHECKS, CALM, WHY)
+@mutant("A transaction that only reads does not check its keys a second time.", CHECKS, TRANSFERS, WHY)
 def reads_of_several_keys_are_not_validated(patches: Patches) -> None:
     async def are_unchanged(self: Attempts, seen: Any) -> bool:
         return True
@@ -104,7 +105,7 @@ def reads_of_several_keys_are_not_validated(patches: Patches) -> None:
     patches.replace(Attempts, "are_unchanged", are_unchanged)
 
 
-@mutant("A commit removes the marks of earlier transactions, whose intents may remain.", CHECKS, STRUCK, WHY)
+@mutant("A commit removes the marks of earlier transactions, whose intents may remain.", CHECKS, PAUSED, WHY)
 def a_commit_replaces_earlier_marks(patches: Patches) -> None:
     def commit(value: RegisterValue, request: PutRequest, step: Any) -> Any:
         commit_records = value.pending.commit_records if value.pending is not None else ()
@@ -124,28 +125,38 @@ def a_resolution_takes_any_intent(patches: Patches) -> None:
     genuine = patches.replace(intents, "_resolve", resolve)
 
 
-@mutant("Only requests finish the transactions of a dead coordinator.", ("intent",), STRUCK, WHY)
+@mutant("Only requests finish the transactions of a dead coordinator.", ("intent",), KILLED, WHY)
 def nothing_is_recovered_in_the_background(patches: Patches) -> None:
     patches.replace(Recovery, "start", lambda self: None)
 
 
-@mutant("A restore discards all intents, also those of committed transactions.", ("backup",), STRUCK, WHY)
+@mutant(
+    "A restore discards all intents, also those of committed transactions.",
+    ("backup",),
+    replace(PAUSED, features=(BANK, BACKUP)),
+    WHY,
+)
 def a_restore_discards_all_intents(patches: Patches) -> None:
     def restored(key: bytes, body: bytes, body_of: Any, pages: Any = None) -> Any:
         return genuine(key, body, lambda name: None, pages)
 
-    patches.replace(run, "BACKUP_SHARE", 1.0)  # Few backups meet a committed intent.
     genuine = patches.replace(intents, "restored", restored)
 
 
-@mutant("Transactions go on while the nodes copy their stores.", ("backup",), WIDE, WHY)
+@mutant("Transactions go on while the nodes copy their stores.", ("backup",), BACKED_UP, WHY)
 def a_backup_does_not_pause_transactions(patches: Patches) -> None:
-    patches.replace(run, "BACKUP_SHARE", 1.0)  # Few backups meet a commit between two copies, so every seed takes one.
     patches.replace(BackupPause, "drain", lambda self, done: done(None))
     patches.replace(BackupPause, "freeze", lambda self, done: done(True))
 
 
-@mutant("A key loses the trace of a transaction together with its intent or mark.", ("force",), BRIEF, WHY)
+@mutant("A key loses the trace of a transaction together with its intent or mark.", ("force",), FORCED, WHY)
 def a_trace_is_not_inherited(patches: Patches) -> None:
-    patches.replace(run, "FORCE_SHARE", 1.0)
     patches.replace(proposals, "trace_of", lambda record: 0)
+
+
+@mutant("A transaction commits before its intents are synced.", CHECKS, DARK, WHY)
+def intents_are_not_synced(patches: Patches) -> None:
+    def needs_sync(step: Any) -> bool:
+        return bool(genuine(step) and step.action != PREPARE)
+
+    genuine = patches.replace(executor, "needs_sync", needs_sync)

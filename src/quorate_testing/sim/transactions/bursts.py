@@ -17,6 +17,7 @@ CLIENTS_MIN, CLIENTS_MAX = 3, 8
 TURNS_PER_S: Final = 16
 """Of all clients together, on average. They come in bursts, so that few transactions meet often."""
 BURSTS_MS: Final = (150.0, 600.0, 1_500.0)
+CONTENTION_THINK_MS: Final = 30.0
 PATIENCE_MS: Final = 2_000
 """A client that has waited so long goes on with another connection, and still notes the reply."""
 OVERDUE_MAX: Final = 4
@@ -27,9 +28,17 @@ class Bursts(ABC):
     """All clients. A subclass says what a turn is."""
 
     def __init__(
-        self, cluster: Cluster, streams: Streams, trace: Trace, clients: int, table: Table, rng: SeededRng
+        self,
+        cluster: Cluster,
+        streams: Streams,
+        trace: Trace,
+        clients: int,
+        table: Table,
+        rng: SeededRng,
+        contends: bool = False,
     ) -> None:
-        """`clients`: 0 lets the seed choose."""
+        """`clients`: 0 lets the seed choose. With `contends`, there are no pauses between bursts."""
+        self._contends = contends
         self._cluster = cluster
         self._trace = trace
         self.table = table
@@ -77,8 +86,8 @@ class Bursts(ABC):
     def _think(self, rng: SeededRng) -> None:
         """Wait for the next turn of this burst, or for the next burst."""
         turns_per_burst = TURNS_PER_S * self._burst_ms / 1000 / len(self._clients)
-        wait_ms = rng.exponential(self._spread_ms)
-        if not rng.chance(1 - 1 / max(1.0, turns_per_burst)):
+        wait_ms = rng.exponential(CONTENTION_THINK_MS if self._contends else self._spread_ms)
+        if not self._contends and not rng.chance(1 - 1 / max(1.0, turns_per_burst)):
             bursts = int(rng.random() + 1 / min(1.0, turns_per_burst)) - 1
             wait_ms += self._burst_ms * (1 + bursts) - self._cluster.loop.now_us / 1000 % self._burst_ms
         self._cluster.loop.after_ms(wait_ms, lambda: self._take_turn(rng))

@@ -12,8 +12,10 @@ from typing import Final
 
 from quorate_testing.sim.faults.scene import Occurrence
 from quorate_testing.sim.faults.schedule import Faults
+from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.random_streams import SeededRng
 from quorate_testing.sim.transactions.bursts import Bursts
+from quorate_testing.sim.transactions.features import CONTENTION
 from quorate_testing.sim.transactions.leftovers import AFTER_COMMIT, BEFORE_COMMIT, keys_held_by, progress
 
 CALLBACKS_MAX: Final = 30
@@ -24,16 +26,17 @@ BLOWS: Final = ("kill", "kill", "power", "pause", "pause", "isolate", "one way")
 
 
 class Deaths:
-    def __init__(self, faults: Faults, load: Bursts, rng: SeededRng, kinds: tuple[str, ...]) -> None:
+    def __init__(self, faults: Faults, load: Bursts, rng: SeededRng, options: SimOptions) -> None:
         self._faults = faults
         self._scene = faults.scene
         self._load = load
         self._rng = rng
-        self._blows = [blow for blow in BLOWS if blow in kinds]
-        self._mean_interval_ms = rng.choice((700.0, 1_500.0, 3_000.0))
+        self._blows = [blow for blow in BLOWS if blow in options.faults]
+        self._mean_interval_ms = 250.0 if CONTENTION in options.features else rng.choice((700.0, 1_500.0, 3_000.0))
         self._next_us = 0
         self._named = 0
         self.counts: dict[str, int] = {}
+        self.on_struck_after_commit: Callable[[Occurrence], None] = lambda fault: None
 
     def on_transaction(self, number: int) -> None:
         """A request is about to reach node `number`."""
@@ -69,7 +72,8 @@ class Deaths:
         self._next_us = cluster.loop.now_us + int(1000 * self._rng.exponential(self._mean_interval_ms))
         for_ms = fault.rng.choice(ABSENCES_MS) * fault.rng.uniform(0.5, 1.5)
         others = [other for other in cluster.present() if other != number]
-        step = f"coordinator struck {progress(cluster, number)}"
+        reached = progress(cluster, number)
+        step = f"coordinator struck {reached}"
         self.counts[step] = self.counts.get(step, 0) + 1
         if (held := keys_held_by(cluster, number)) and fault.rng.chance(0.6):
             key = fault.rng.choice(held)
@@ -85,3 +89,5 @@ class Deaths:
         else:
             self._faults.processes.hit(number, blow, fault)
         scene.note(fault, blow, f"n{number}, a coordinator")
+        if reached == AFTER_COMMIT:
+            self.on_struck_after_commit(fault)

@@ -6,6 +6,7 @@ from quorate_testing.sim.random_streams import SeededRng
 from quorate_testing.sim.transactions.appends import Appends
 from quorate_testing.sim.transactions.bank import Bank
 from quorate_testing.sim.transactions.dialogue import Game, Table
+from quorate_testing.sim.transactions.features import APPENDS, BANK
 from quorate_testing.sim.transactions.invariants import Leases, Tokens, Triplets
 
 
@@ -21,7 +22,12 @@ def _invariants(table: Table) -> list[Game]:
     return [Tokens(table, in_sets=False), Tokens(table, in_sets=True), Triplets(table), Leases(table)]
 
 
-def choose_games(table: Table, rng: SeededRng) -> list[Game]:
+def choose_games(table: Table, rng: SeededRng, features: tuple[str, ...]) -> list[Game]:
+    named: list[Game] = [Appends(table, keys_at_once=4, turns_per_key=30)] if APPENDS in features else []
+    if BANK in features:
+        named.append(Bank(table, accounts=4))
+    if named:
+        return named
     appends = Appends(table, keys_at_once=2 + rng.below(5), turns_per_key=rng.choice((3, 10, 30)))
     bank = Bank(table, accounts=2 + rng.below(4))
     others = _invariants(table)

@@ -12,18 +12,21 @@ from quorate_testing.sim.random_streams import SeededRng, Streams
 from quorate_testing.sim.trace import KIND_INVOKE, KIND_RESULT, Trace
 from quorate_testing.sim.transactions.bursts import Bursts
 from quorate_testing.sim.transactions.dialogue import LOST, YEAR_S, Dialogue, Table, Words, in_buckets
+from quorate_testing.sim.transactions.features import CONTENTION
 from quorate_testing.sim.transactions.games import choose_games
 
 T = TypeVar("T")
 
 
 class Load(Bursts):
-    def __init__(self, cluster: Cluster, streams: Streams, trace: Trace, clients: int) -> None:
+    def __init__(
+        self, cluster: Cluster, streams: Streams, trace: Trace, clients: int, features: tuple[str, ...]
+    ) -> None:
         self._ports = RedisPorts(cluster)
         rng, table = streams.stream("transactions"), Table(lambda: cluster.loop.now_us)
-        self._turns = choose_games(table, rng)
+        self._turns = choose_games(table, rng, features)
         self.games = list(dict.fromkeys(self._turns))
-        super().__init__(cluster, streams, trace, clients, table, rng)
+        super().__init__(cluster, streams, trace, clients, table, rng, CONTENTION in features)
         self._dialogues = 0
         self._names: dict[tuple[bytes, bytes], None] = {}
         self._listed: list[tuple[bytes, bytes]] = []

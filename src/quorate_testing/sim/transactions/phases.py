@@ -65,7 +65,7 @@ class Phases(ABC, Generic[L]):
         self._changes = Changes(cluster, self._faults, streams)
         self._tuning = Tuning(cluster, self._faults, streams, registers=True)
         self._operator = Operator(cluster)
-        self._deaths = Deaths(self._faults, self.load, streams.stream("deaths"), options.faults)
+        self._deaths = Deaths(self._faults, self.load, streams.stream("deaths"), options)
         self.load.on_transaction = self._deaths.on_transaction
         self._violations: list[Violation] = []
 

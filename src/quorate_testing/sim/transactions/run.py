@@ -18,13 +18,12 @@ from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.transactions.backups import Backup, BackupRun
 from quorate_testing.sim.transactions.blackouts import Blackouts
 from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table, spread
+from quorate_testing.sim.transactions.features import BACKUP, CONVERSION, FORCE
 from quorate_testing.sim.transactions.load import Load
 from quorate_testing.sim.transactions.phases import LIMIT_MS, Phases
 
-BACKUP_SHARE: Final = 0.3
-CONVERSION_SHARE: Final = 0.15
-FORCE_SHARE: Final = 0.5
-"""These are shares of the seeds."""
+SHARES: Final = {BACKUP: 0.3, CONVERSION: 0.15, FORCE: 0.5}
+"""The share of the seeds that have each feature, if the options name none."""
 BACKUP_INTERVAL_S: Final = 2.5
 RESTORED: Final = "-restored"
 LAST: Final = "-last"
@@ -32,11 +31,14 @@ LAST: Final = "-last"
 
 class TransactionSimulation(Phases[Load]):
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
-        super().__init__(seed, options, transcript, Load)
+        super().__init__(seed, options, transcript, partial(Load, features=options.features))
         self._has_blackouts = BLACKOUT in options.faults
         # A backup may hold writes that a blackout takes afterwards.
-        self._backs_up = self._rng.chance(BACKUP_SHARE) and not self._has_blackouts
+        self._backs_up = self._has(BACKUP) and not self._has_blackouts
         self._backups: list[BackupRun] = []
+
+    def _has(self, feature: str) -> bool:
+        return feature in self.options.features if self.options.features else self._rng.chance(SHARES[feature])
 
     def boot(self) -> None:
         for number in self.cluster.machines:
@@ -60,8 +62,15 @@ class TransactionSimulation(Phases[Load]):
     def _schedule(self) -> None:
         if self._has_blackouts:
             self._allow_blackouts()
-        for number in range(1, 1 + int(self.options.seconds / BACKUP_INTERVAL_S)) if self._backs_up else ():
-            at_ms = 1000 * BACKUP_INTERVAL_S * (number - self._rng.random())
+        if self._backs_up:
+            self._schedule_backups()
+
+    def _schedule_backups(self) -> None:
+        seconds = self.options.seconds
+        if BACKUP in self.options.features:  # Few backups at random times meet the intents of a committed transaction.
+            self._deaths.on_struck_after_commit = lambda act: self._backups.append(BackupRun(self._faults.scene, act))
+        for number in range(1, 1 + max(1, int(seconds / BACKUP_INTERVAL_S))):
+            at_ms = 1000 * min(seconds, BACKUP_INTERVAL_S) * (number - self._rng.random())
             self.loop.after_ms(at_ms, partial(self._begin_backup, f"s{number}"))
 
     def _allow_blackouts(self) -> None:
@@ -90,7 +99,7 @@ class TransactionSimulation(Phases[Load]):
     def _heal(self) -> None:
         self.wait(lambda: not self.load.under_way, "a request is never answered")
         converted = self._rng.choice(BUCKETS)
-        if self._rng.chance(CONVERSION_SHARE):  # The faults have just ended, so intents and marks are left.
+        if self._has(CONVERSION):  # The faults have just ended, so intents and marks are left.
             for conflicts in ("lww", "none"):
                 self._faults.scene.note(None, "conversion", f"{converted} gets conflicts={conflicts}")
                 self._operator.convert(converted, conflicts)
@@ -105,7 +114,7 @@ class TransactionSimulation(Phases[Load]):
         if backups:  # Preferably one that has caught a transaction half-way.
             self._restore(max(backups, key=lambda backup: sum(map(is_being_written, backup.bodies.values()))))
         self._check_leftovers()
-        if self._rng.chance(FORCE_SHARE):
+        if self._has(FORCE):
             self._lose_all_but_one()
 
     def _lose_all_but_one(self) -> None:
