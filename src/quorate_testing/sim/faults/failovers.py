@@ -13,12 +13,14 @@ from quorate_testing.sim.faults.kinds import FAILOVER
 from quorate_testing.sim.faults.processes import ProcessFaults
 from quorate_testing.sim.faults.scene import Occurrence, Scene
 
-PAUSE_MS: Final = 200.0
+PAUSE_MS: Final = 100.0
 """The mean time from the end of one failover to the next."""
 LOOK_INTERVAL_MS: Final = 0.5
 LAGS_MS: Final = (0.0, 30.0, 300.0)
 """How long one follower gets nothing from the leader beforehand. The longest lag spans checkpoints."""
-ABSENCES_MS: Final = (100.0, 700.0)
+UNANSWERED_MS: Final = 30.0
+"""For this long, the leader's last entries still arrive, but no answer reaches it."""
+ABSENCES_MS: Final = (50.0, 200.0, 500.0)
 KILLED_SHARE: Final = 0.2
 
 
@@ -55,15 +57,17 @@ class Failovers:
             return
         leader, voters = rng.choice(found)
         followers = rng.sample([voter for voter in voters if voter != leader], len(voters) - 1)
-        lag_ms, absence_ms = rng.choice(LAGS_MS), rng.uniform(*ABSENCES_MS)
+        lag_ms, absence_ms = rng.choice(LAGS_MS), rng.choice(ABSENCES_MS) * rng.uniform(0.5, 1.5)
         scene.note(fault, FAILOVER, f"n{leader} of {voters} in {lag_ms} ms, while n{followers[0]} lags")
-        scene.block([(leader, followers[0])], lag_ms + absence_ms)
-        scene.later(lag_ms, partial(self._strike, fault, leader, followers, absence_ms))
-        scene.later(lag_ms + absence_ms, self.schedule_next)
+        strike_ms = lag_ms + UNANSWERED_MS
+        scene.block([(leader, followers[0])], strike_ms + absence_ms)
+        scene.later(lag_ms, partial(scene.block, [(one, leader) for one in followers], UNANSWERED_MS + absence_ms))
+        scene.later(strike_ms, partial(self._strike, fault, leader, followers, absence_ms))
+        scene.later(strike_ms + absence_ms, self.schedule_next)
 
     def _strike(self, fault: Occurrence, leader: int, followers: list[int], absence_ms: float) -> None:
         scene, cluster, rng = self._scene, self._cluster, fault.rng
-        scene.block([link for other in followers for link in ((leader, other), (other, leader))], absence_ms)
+        scene.block([(leader, follower) for follower in followers], absence_ms)
         # These followers notice the failure immediately. The leader does not, and goes on.
         for follower in rng.sample(followers, 1 + rng.below(len(followers))):
             cluster.network.reset(follower, leader)

@@ -31,16 +31,18 @@ _transactions: Final = partial(
     SimOptions, workload="transactions", seconds=1, clients=6, features=(APPENDS, CONTENTION)
 )
 ONE_GROUP: Final = _transactions(nodes=3, faults=())
+WATCHED: Final = replace(ONE_GROUP, seconds=10, features=(APPENDS,))
+"""Under contention, most `WATCH`es fail before their commit."""
 SEVERAL_GROUPS: Final = _transactions(nodes=4, faults=())
-DARK: Final = _transactions(nodes=3, durability="os", faults=(BLACKOUT,))
-BACKED_UP: Final = replace(ONE_GROUP, seconds=2.5, clients=3, features=(APPENDS, CONTENTION, BACKUP))
+DARK: Final = _transactions(seconds=2, nodes=3, durability="os", faults=(BLACKOUT,))
+BACKED_UP: Final = replace(ONE_GROUP, seconds=0.5, features=(APPENDS, CONTENTION, BACKUP))
 SCENARIO: Final = "it needs faults within milliseconds of a write; a scenario covers it"
 
 
 @mutant("A voter accepts entries from a term below the one that it has promised.", CHECKS, FAILOVERS, WHY)
 def a_voter_follows_a_deposed_leader(patches: Patches) -> None:
     def on_accept(self: Any, member: int, message: Any, tail: Tail, age_ms: float) -> bool:
-        if tail.has(message.previous) and message.previous.step >= tail.floor.step and message.entries:
+        if message.entries and not tail.has(message.entries[-1].ballot):
             tail.promised = message.term  # Other messages would only trip a check of the tail.
         return bool(genuine(self, member, message, tail, age_ms))
 
@@ -91,7 +93,13 @@ def a_takeover_ignores_other_tails(patches: Patches) -> None:
     genuine = patches.replace(Leader, "on_promise", on_promise)
 
 
-@mutant("A voter that has lost its disk counts in a takeover like any other.", CHECKS, WIPED, WHY)
+@mutant(
+    "A voter that has lost its disk counts in a takeover like any other.",
+    CHECKS,
+    WIPED,
+    WHY,
+    "a voter must lose its disk and recover while an entry stays unapplied; a scenario covers it",
+)
 def a_forgetful_voter_counts_in_a_takeover(patches: Patches) -> None:
     patches.replace(TailStore, "remembers", lambda self, tail: True)
 
@@ -109,7 +117,7 @@ def a_commit_is_not_synced(patches: Patches) -> None:
     genuine = patches.replace(Leader, "hold", hold)
 
 
-@mutant("A leader stores the records of an entry that is not decided.", CHECKS, FAILOVERS, WHY)
+@mutant("A leader stores the records of an entry that is not decided.", (*CHECKS, "dot"), FAILOVERS, WHY)
 def undecided_entries_are_applied(patches: Patches) -> None:
     def checkpoint(self: Any) -> None:
         self._store.apply(self.tail, self.tail.last.step)
@@ -118,7 +126,13 @@ def undecided_entries_are_applied(patches: Patches) -> None:
     genuine = patches.replace(Leader, "checkpoint", checkpoint)
 
 
-@mutant("Entries are dropped although only the leader has applied them.", CHECKS, FAILOVERS, WHY)
+@mutant(
+    "Entries are dropped although only the leader has applied them.",
+    CHECKS,
+    FAILOVERS,
+    WHY,
+    "the followers still have the entries, unless a second fault takes them; a scenario covers it",
+)
 def the_floor_rises_too_early(patches: Patches) -> None:
     def raise_floor(self: Any, limit: int) -> None:
         self._store.raise_floor(self.tail, self.tail.ballot_at(self.tail.stable))
@@ -139,7 +153,13 @@ def a_group_copies_nothing_to_its_successors(patches: Patches) -> None:
     patches.replace(Copier, "_copy", copy)
 
 
-@mutant("A group serves the keys that a plan gives it before their former group has drained.", CHECKS, CHANGING, WHY)
+@mutant(
+    "A group serves the keys that a plan gives it before their former group has drained.",
+    CHECKS,
+    CHANGING,
+    WHY,
+    SCENARIO,
+)
 def a_group_does_not_wait_for_its_predecessor(patches: Patches) -> None:
     patches.replace(Groups, "_has_inherited", lambda self, placement: True)
 
@@ -157,7 +177,13 @@ def a_repeated_commit_runs_again(patches: Patches) -> None:
     genuine = patches.replace(RegisterValue, "earlier", earlier)
 
 
-@mutant("A record from before the group is shown without being decided again.", CHECKS, FAILOVERS, WHY, SCENARIO)
+@mutant(
+    "A record from before the group is shown without being decided again.",
+    CHECKS,
+    FAILOVERS,
+    WHY,
+    "simulated clusters have no records of 0.10; a scenario covers it",
+)
 def old_proposals_are_taken_as_decided(patches: Patches) -> None:
     for module in (executor, key_writes):
         patches.replace(module, "is_group_ballot", lambda ballot: True)
@@ -176,11 +202,17 @@ def a_refused_early_reply_is_passed_on(patches: Patches) -> None:
     genuine = patches.replace(Follower, "pass_on", pass_on)
 
 
-@mutant("A program that the leader declines keeps the writes that it has made.", CHECKS, SEVERAL_GROUPS, WHY)
+@mutant(
+    "A program that the leader declines keeps the writes that it has made.",
+    CHECKS,
+    SEVERAL_GROUPS,
+    WHY,
+    "the workload's scripts declare all their keys; a scenario covers it",
+)
 def a_declined_program_keeps_its_writes(patches: Patches) -> None:
     patches.replace(GroupKeys, "roll_back", lambda self, savepoint: None)
 
 
-@mutant("A commit in one round does not check the keys that it has only read.", CHECKS, ONE_GROUP, WHY)
+@mutant("A commit in one round does not check the keys that it has only read.", CHECKS, WATCHED, WHY)
 def one_round_commits_ignore_their_reads(patches: Patches) -> None:
     patches.replace(commits, "_refusal", lambda puts, writes, locked: None)

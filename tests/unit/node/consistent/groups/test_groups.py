@@ -351,6 +351,20 @@ def a_deposed_leader_decides_nothing():
     assert reply == 2 or isinstance(reply, ReplyError)
 
 
+def a_promise_survives_a_restart():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: 1 in (sender, target) or isinstance(message, Accept)
+    cluster.nodes[2].groups.groups[GROUP].take_over()
+    cluster.world.run(20)
+    cluster.kill(3)
+    cluster.drops = lambda sender, target, message: 2 in (sender, target)
+    cluster.come_back(3)
+    cluster.sent.clear()
+    cluster.client(1).send(["INCR", "b:x"])
+    cluster.run_until(lambda: cluster.count(Accepted))
+    assert next(message for _, _, message in cluster.sent if isinstance(message, Accepted)).is_refusal
+
+
 def a_takeover_finds_the_latest_tail():
     cluster = GroupCluster()
     cluster.drops = lambda sender, target, message: (sender, target) == (1, 2)
@@ -499,6 +513,7 @@ def a_listing_has_every_acknowledged_write():
 
 SCENARIOS = [
     a_deposed_leader_decides_nothing,
+    a_promise_survives_a_restart,
     a_takeover_finds_the_latest_tail,
     a_wiped_voter_hides_no_entry,
     an_isolated_leader_shows_nothing_stale,
@@ -524,6 +539,10 @@ def test_the_invariant_holds(scenario):
 def test_each_scenario_notices_its_bug():
     with caught("a-voter-follows-a-deposed-leader"):
         a_deposed_leader_decides_nothing()
+    with caught("promises-on-registers-are-forgotten-at-a-restart"):
+        a_promise_survives_a_restart()
+    with caught("rounds-outlive-their-ring"):
+        a_write_during_a_plan_reaches_the_new_replicas()
     with caught("a-takeover-ignores-other-tails"):
         a_takeover_finds_the_latest_tail()
     with caught("a-forgetful-voter-counts-in-a-takeover"):
