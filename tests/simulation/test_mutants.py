@@ -21,7 +21,7 @@ from quorate_testing.sim.faults.kinds import ALL_KINDS
 from quorate_testing.sim.history import Violation
 from quorate_testing.sim.mutants.hunt import SEEDS_MAX, Hunt, hunt, hunt_ranges, median_seeds, seen_by
 from quorate_testing.sim.mutants.patches import Patches
-from quorate_testing.sim.mutants.registry import Mutant, hunted, mutants, named, planted
+from quorate_testing.sim.mutants.registry import ALIASES, Mutant, hunted, mutants, named, planted
 from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.run import run
 
@@ -30,19 +30,10 @@ pytestmark = pytest.mark.sources
 FIRST_SEED = 120_000
 """Of the ranges that were measured, one in which none of the rare ones takes long: these tests are many."""
 FOUND_AT = {
-    "a-backup-does-not-pause-transactions": 120_024,
-    "a-commit-replaces-earlier-marks": 120_015,
     "a-hedge-counts-twice": 120_014,
     "a-hint-is-removed-although-it-has-changed": 120_005,
-    "a-replica-accepts-below-its-promise": 120_006,
-    "a-replica-without-memory-votes": 120_006,
-    "a-resolution-takes-any-intent": 120_007,
-    "a-restore-discards-all-intents": 120_037,
     "a-write-names-no-operation": 120_031,
-    "an-abort-does-not-write-the-primary": 120_024,
-    "an-outbid-change-is-made-twice": 120_050,
     "collection-without-proof": 120_003,
-    "intents-are-not-synced": 120_012,
     "members-out-of-reach-are-not-asked": 120_005,
     "nodes-never-keep-siblings-again": 120_003,
     "one-region-confirms-a-collection": 120_004,
@@ -91,6 +82,24 @@ def test_every_bug_that_is_not_hunted_is_caught_by_a_scenario() -> None:
     sources = [path.read_text() for path in Path(__file__).parents[1].rglob("test_*.py")]
     in_scenarios = {name for source in sources for name in re.findall(r'with caught\("([a-z-]+)"\)', source)}
     assert mutants().keys() - hunted().keys() - in_scenarios == WITHOUT_A_SCENARIO
+
+
+SET_UPS = {
+    one.options: name
+    for name, one in hunted().items()
+    if one.options.workload == "transactions" or one.options.register_clients
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", SET_UPS, ids=SET_UPS.values())
+def test_the_set_up_of_a_hunt_passes_without_its_bug(options: SimOptions) -> None:
+    assert run(FIRST_SEED, options).violations == []
+
+
+def test_released_names_of_removed_bugs_still_plant_one() -> None:
+    assert {alias: named(alias).name for alias in ALIASES} == ALIASES
+    assert not ALIASES.keys() & mutants().keys()
 
 
 def test_every_mutant_is_described() -> None:

@@ -31,6 +31,14 @@ def test_transactions_survive_a_blackout(seed: int) -> None:
     assert outcome.faults["blackout"]
 
 
+@pytest.mark.parametrize("seed", tiers(range(1, 11), extended=1))
+def test_contended_transactions_survive_failovers(seed: int) -> None:
+    options = SimOptions(workload="transactions", seconds=3, regions=1, faults=("failover",), features=("contention",))
+    outcome = run(seed, options)
+    assert outcome.violations == []
+    assert outcome.faults["failover"]
+
+
 @pytest.mark.slow
 def test_without_faults_every_request_has_a_known_outcome() -> None:
     outcome = run(1, SimOptions(workload="transactions", seconds=5, faults=(), regions=1))

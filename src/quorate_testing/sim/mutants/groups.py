@@ -194,7 +194,7 @@ def readers_ignore_the_tails(patches: Patches) -> None:
     patches.replace(TailStore, "_wait", lambda self, tails, then: then(True))
 
 
-@mutant("A follower passes on an early reply although it has refused its entry.", CHECKS, FAILOVERS, WHY)
+@mutant("A follower passes on an early reply although it has refused its entry.", CHECKS, FAILOVERS, WHY, SCENARIO)
 def a_refused_early_reply_is_passed_on(patches: Patches) -> None:
     def pass_on(self: Any, member: int, message: Any, is_stored: bool) -> None:
         genuine(self, member, message, True)

@@ -10,6 +10,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import COMMIT_RECORD_KEPT_MS
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import APPLY, COMMIT, FORGET, PREPARE
+from tests.planted_bugs import caught
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 
 NOTHING, BOTH = [None, None], [b"-3", b"3"]
@@ -144,3 +145,27 @@ def test_a_change_of_conflicts_finishes_transactions_first(
         lambda: not any(node.bucket_properties(bucket.encode()).serialised for node in cluster.nodes.values())
     )
     assert client.call("MGET", "b:x", "c:y") == values
+
+
+def test_a_commit_record_survives_the_next_commit_of_its_primary(cluster: TransactionCluster) -> None:
+    cluster.interrupt(1, APPLY)
+    cluster.use_intents(2)
+    assert cluster.client(2).multi([("DECRBY", "b:x", 1), ("INCRBY", "c:z", 1)]) == [-4, 1]
+    assert cluster.client(2).call("GET", "c:y") == b"3"
+
+
+def test_a_write_comes_after_the_committed_intent_on_its_key(cluster: TransactionCluster) -> None:
+    cluster.interrupt(1, APPLY)
+    assert cluster.client(2).call("INCR", "c:y") == 4
+
+
+@pytest.mark.sources
+def test_the_scenarios_notice_planted_bugs() -> None:
+    with caught("a-commit-replaces-earlier-marks"):
+        test_a_commit_record_survives_the_next_commit_of_its_primary(TransactionCluster())
+    with caught("writes-ignore-intents"):
+        test_a_write_comes_after_the_committed_intent_on_its_key(TransactionCluster())
+    with caught("reads-ignore-intents"):
+        test_the_keys_of_a_dead_coordinator_are_usable_at_once(TransactionCluster(), 1, APPLY, BOTH)
+    with caught("an-abort-does-not-write-the-primary"):
+        test_a_stalled_commit_that_was_aborted_is_not_applied(TransactionCluster(), [])
