@@ -18,7 +18,7 @@ from quorate.replica.registers.tail import Fate, Tail
 from quorate.replica.registers.tail_store import TailStore
 from quorate.values.registers.register_types import NO_BALLOT
 from quorate.values.registers.register_values import RegisterValue
-from quorate_testing.sim.faults.kinds import BLACKOUT, MEMBERSHIP
+from quorate_testing.sim.faults.kinds import BLACKOUT, FAILOVER, MEMBERSHIP
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registers import FAILOVERS, WHY, WIPED, with_registers
 from quorate_testing.sim.mutants.registry import mutant
@@ -31,10 +31,8 @@ _transactions: Final = partial(
     SimOptions, workload="transactions", seconds=1, clients=6, features=(APPENDS, CONTENTION)
 )
 ONE_GROUP: Final = _transactions(nodes=3, faults=())
-WATCHED: Final = replace(ONE_GROUP, seconds=10, features=(APPENDS,))
-"""Under contention, most `WATCH`es fail before their commit."""
-SEVERAL_GROUPS: Final = _transactions(nodes=4, faults=())
-DARK: Final = _transactions(seconds=2, nodes=3, durability="os", faults=(BLACKOUT,))
+STALE_COPIES: Final = _transactions(seconds=3, nodes=3, clients=12, faults=(FAILOVER,))
+DARK: Final = _transactions(nodes=3, durability="os", faults=(BLACKOUT,))
 BACKED_UP: Final = replace(ONE_GROUP, seconds=0.5, features=(APPENDS, CONTENTION, BACKUP))
 SCENARIO: Final = "it needs faults within milliseconds of a write; a scenario covers it"
 
@@ -202,17 +200,11 @@ def a_refused_early_reply_is_passed_on(patches: Patches) -> None:
     genuine = patches.replace(Follower, "pass_on", pass_on)
 
 
-@mutant(
-    "A program that the leader declines keeps the writes that it has made.",
-    CHECKS,
-    SEVERAL_GROUPS,
-    WHY,
-    "the workload's scripts declare all their keys; a scenario covers it",
-)
+@mutant("A program that the leader declines keeps the writes that it has made.", CHECKS, ONE_GROUP, WHY)
 def a_declined_program_keeps_its_writes(patches: Patches) -> None:
     patches.replace(GroupKeys, "roll_back", lambda self, savepoint: None)
 
 
-@mutant("A commit in one round does not check the keys that it has only read.", CHECKS, WATCHED, WHY)
+@mutant("A commit in one round does not check the keys that it has only read.", CHECKS, STALE_COPIES, WHY)
 def one_round_commits_ignore_their_reads(patches: Patches) -> None:
     patches.replace(commits, "_refusal", lambda puts, writes, locked: None)

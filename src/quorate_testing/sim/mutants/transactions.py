@@ -31,6 +31,8 @@ CALM: Final = _options(seconds=0.5, faults=())
 TRANSFERS: Final = _options(seconds=0.7, faults=(), features=(BANK, CONTENTION))
 KILLED: Final = _options(seconds=2, faults=("kill",))
 PAUSED: Final = _options(seconds=10, nodes=7, faults=("pause",), features=(BANK,))
+STALLED: Final = replace(TRANSFERS, seconds=4, faults=("one way",))
+"""Coordinators get no answers, so their intents stay while other transactions use the keys."""
 BACKED_UP: Final = _options(seconds=0.8, nodes=7, clients=4, faults=(), features=(BANK, CONTENTION, BACKUP))
 """Keys with different replicas are copied at different moments."""
 FORCED: Final = _options(seconds=0.1, faults=(), features=(BANK, FORCE))
@@ -82,12 +84,14 @@ def an_abort_does_not_write_the_primary(patches: Patches) -> None:
     genuine = patches.replace(intents, "_verdict", verdict)
 
 
-@mutant("A read returns the value under an intent without asking the primary.", CHECKS, PAUSED, WHY)
+@mutant("A read returns the value under an intent without asking the primary.", CHECKS, STALLED, WHY)
 def reads_ignore_intents(patches: Patches) -> None:
     patches.replace(intents, "_get_under", lambda intent, value, request: value.apply(request))
 
 
-@mutant("A write of one key goes ahead under an intent.", CHECKS, CALM, WHY)
+@mutant(
+    "A write of one key goes ahead under an intent.", CHECKS, replace(STALLED, clients=12, features=CALM.features), WHY
+)
 def writes_ignore_intents(patches: Patches) -> None:
     def apply(value: RegisterValue, request: GetRequest | PutRequest) -> Any:
         result = genuine(value, request)
@@ -105,7 +109,12 @@ def reads_of_several_keys_are_not_validated(patches: Patches) -> None:
     patches.replace(Attempts, "are_unchanged", are_unchanged)
 
 
-@mutant("A commit removes the marks of earlier transactions, whose intents may remain.", CHECKS, PAUSED, WHY)
+@mutant(
+    "A commit removes the marks of earlier transactions, whose intents may remain.",
+    CHECKS,
+    replace(STALLED, faults=("pause",)),
+    WHY,
+)
 def a_commit_replaces_earlier_marks(patches: Patches) -> None:
     def commit(value: RegisterValue, request: PutRequest, step: Any) -> Any:
         commit_records = value.pending.commit_records if value.pending is not None else ()

@@ -31,6 +31,8 @@ for i, command in ipairs(ARGV) do
 end
 return replies"""
 """Runs each argument as a command on one key, which is given by its place in KEYS."""
+PUBLISHING_SCRIPT: Final = SCRIPT.replace("return replies", "redis.call('PUBLISH', 'done', '') return replies")
+"""A leader declines this script at its end. The client's node then runs it, and commits in one round if it can."""
 
 
 class Answer(NamedTuple):
@@ -98,11 +100,11 @@ class Table:
 
     def atomically(self, commands: Sequence[Words], rng: SeededRng) -> Dialogue[Answer]:
         """Run commands that have one key each, with `MULTI` or in a script."""
-        if rng.chance(0.7):
+        if rng.chance(0.5):
             return (yield from self.multi(commands))
         keys = list(dict.fromkeys(words[1] for words in commands))
         lines = [" ".join([name, str(keys.index(key) + 1), *rest]) for name, key, *rest in commands]
-        return (yield from self.script(SCRIPT, keys, *lines))
+        return (yield from self.script(rng.choice((SCRIPT, PUBLISHING_SCRIPT)), keys, *lines))
 
     def _answer(self, kind: str, request: object, reply: Any) -> Answer:
         if not isinstance(reply, hiredis.ReplyError):
