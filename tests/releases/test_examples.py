@@ -9,15 +9,16 @@ import pytest
 
 from tests.patience import make_patient
 from tests.releases.deployment import COMMAND_TIMEOUT_S, ENVIRONMENT
-from tests.releases.installed import CURRENT, PREVIOUS
+from tests.releases.installed import CURRENT, PREVIOUS, THIRD
 
 EXAMPLES = PREVIOUS.source / "examples"
 
 
-def run_example(name, *arguments, given=""):
-    command = [CURRENT.bin / "python", EXAMPLES / f"{name}.py", *map(str, arguments)]
+def run_example(name, *arguments, given="", release=PREVIOUS, **variables):
+    command = [CURRENT.bin / "python", release.source / "examples" / f"{name}.py", *map(str, arguments)]
+    environment = ENVIRONMENT | variables
     done = subprocess.run(
-        command, input=given, env=ENVIRONMENT, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False
+        command, input=given, env=environment, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False
     )
     assert done.returncode == 0, done.stderr
     return done.stdout
@@ -25,6 +26,7 @@ def run_example(name, *arguments, given=""):
 
 def test_all_examples_are_run():
     assert {path.stem for path in EXAMPLES.glob("*.py")} == {
+        "cart_partition",
         "cart_story",
         "leaderboard",
         "packages_to_jsonl",
@@ -33,8 +35,9 @@ def test_all_examples_are_run():
 
 
 @pytest.mark.slow
-def test_the_example_with_the_simulator():
-    assert run_example("cart_story").endswith("Nothing was lost, and nothing came back.\n")
+@pytest.mark.parametrize("release", [THIRD, PREVIOUS], ids=str)
+def test_the_example_with_the_simulator(release):
+    assert run_example("cart_story", release=release).endswith("Nothing was lost, and nothing came back.\n")
 
 
 def test_the_examples_with_a_cluster(nodes):
@@ -54,3 +57,4 @@ def test_the_examples_with_a_cluster(nodes):
     (nodes.path / "packages.jsonl").write_text(rows)
     nodes.run(CURRENT, "import", "packages", "packages.jsonl", "--key", "id")
     assert json.loads(nodes.run(CURRENT, "get", "packages", "bash=5:amd64")) == json.loads(rows)
+    assert run_example("cart_partition", QUORATE_NODE=nodes.address(1)).endswith("Both sides have 12 eggs, 1 tea\n")
