@@ -184,7 +184,7 @@ class SmallCluster:
         node.start(lambda: None)
 
     def _close_if_stopped(self, number: int) -> None:
-        if number in self.nodes and self.nodes[number].has_stopped:
+        if number in self.nodes and self.nodes[number].ports.tasks.stopped:
             self.engines[number].close()
 
     def _on_departed(self, number: int) -> None:

@@ -32,7 +32,8 @@ from quorate.api.http.routing import Route, Router
 from quorate.api.logins import NOBODY, Login, Outcome, Refusal
 from quorate.base import limits
 from quorate.base.errors import CallerError
-from quorate.base.ports import Cancellable, Clock, Scheduler
+from quorate.base.ports import Clock, Scheduler
+from quorate.base.tasks import Tasks
 from quorate.data.rights import Need
 from quorate.interface.store import Store
 from quorate.metadata.table_names import BUCKET_PREFIX
@@ -73,10 +74,13 @@ class HttpServer(ServerState, web.Server):
         self._ring_version = -1  # The last ring that was searched for tables.
         self._serves_data = not all(route.open for route in routes)  # A node that is joining only reports its health.
         self._router = Router(routes)
-        self._scheduler = scheduler
         self._failures = 0
         self._failures_until_ms = 0.0
-        self._timer: Cancellable = scheduler.call_later(self.timeouts.sweep_ms, self._sweep)
+        self.tasks = Tasks(clock, scheduler)
+        self.tasks.add("http-timeouts", self._sweep, self.timeouts.sweep_ms)
+        if self._serves_data:
+            self.tasks.add("dynamodb-tables", self._keep_up_tables, self.timeouts.sweep_ms, self._tables_progress)
+        self.tasks.start()
 
     def __call__(self) -> HttpConnection:
         return HttpConnection(
@@ -94,7 +98,7 @@ class HttpServer(ServerState, web.Server):
     def close(self) -> None:
         """Stop accepting requests. Each connection closes after its current response. It is idempotent."""
         self.closing = True
-        self._timer.cancel()
+        self.tasks.stop()
         for connection in list(self.clients):
             if connection.between_requests() and not connection.head_bytes:
                 connection.force_close()
@@ -249,23 +253,25 @@ class HttpServer(ServerState, web.Server):
         self.welcome(connection, outcome)
         return outcome
 
-    def _sweep(self) -> None:
+    def _sweep(self) -> float:
         now_ms = self.now_ms = self.clock.monotonic_ms()
         for connection in list(self.clients):
             if connection.overdue(now_ms):
                 connection.abort()
-        self._timer = self._scheduler.call_later(self.timeouts.sweep_ms, self._sweep)
-        if self._serves_data:
-            self._keep_up_tables()
+        return self.timeouts.sweep_ms
 
-    def _keep_up_tables(self) -> None:
+    def _tables_progress(self) -> str:
+        return "" if self._dynamodb is None else self._dynamodb.upkeep_progress()
+
+    async def _keep_up_tables(self) -> float:
         """Run the background work on DynamoDB tables, which is needed even if no client uses this node for them."""
         if self._dynamodb is not None:
-            self._dynamodb.keep_up()
+            await self._dynamodb.keep_up()
         elif self._ring_version != (version := self.store.ring().version):
             self._ring_version = version
             if any(name.startswith(BUCKET_PREFIX) for name in self.store.buckets()):
                 self._load_dynamodb()
+        return self.timeouts.sweep_ms
 
     def _load_dynamodb(self) -> DynamoDbEndpoint:
         from quorate.api.dynamodb.endpoint import Endpoint  # noqa: PLC0415 - most nodes never need it

@@ -294,6 +294,10 @@ PEER_OUTPUT_BYTES_MAX: Final = 192 * MIB
 PUBLISHED_WAITING_BYTES_MAX: Final = 16 * MIB
 """If more bytes than this are queued for a peer, Pub/Sub messages to it are dropped."""
 PEER_CONNECTIONS_MAX: Final = 1024
+TASK_RETRY_MIN_MS: Final = 250
+TASK_RETRY_MAX_MS: Final = 10_000
+"""A failing background task doubles its pause up to this."""
+TASK_ERROR_CHARACTERS_MAX: Final = 300
 RECONNECT_DELAY_MIN_MS: Final = 50
 RECONNECT_DELAY_MAX_MS: Final = 1_000
 PEER_DIAL_BACK_INTERVAL_MS: Final = 5_000

@@ -6,6 +6,7 @@ from typing import Final
 
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Clock, Engine, Rng, Scheduler, Transport
+from quorate.base.tasks import Tasks
 
 
 class Ports:
@@ -28,6 +29,7 @@ class Ports:
         self.clock: Final = clock
         self.scheduler: Final = scheduler
         self.rng: Final = rng
+        self.tasks: Final = Tasks(clock, scheduler)
         self.options = options
         """Replaced as a whole when an operator changes a limit."""
         self.counters: Final[dict[str, int]] = {}

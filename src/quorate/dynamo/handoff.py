@@ -67,15 +67,16 @@ class Handoff:
         """Unreachable replica → when its hints are next redirected, on the monotonic clock."""
         self.on_served: Callable[[int], None] = lambda replica: None
         """Called when a replica leaves `owes`. It abstains from reads until it learns that."""
+        self._task = parts.ports.tasks.add("hinted-handoff", self._wake_all, PASS_INTERVAL_MS, self._progress)
 
-    def start(self) -> None:
+    def _wake_all(self) -> float:
+        for replica in list(self._storage.hints.by_replica):
+            self.wake(replica)
+        return PASS_INTERVAL_MS
 
-        def look() -> None:
-            self._ports.scheduler.call_later(PASS_INTERVAL_MS, look)
-            for replica in list(self._storage.hints.by_replica):
-                self.wake(replica)
-
-        self._ports.scheduler.call_later(PASS_INTERVAL_MS, look)
+    def _progress(self) -> str:
+        left = sum([count.hints for count in self._storage.hints.by_replica.values()])
+        return f"hints left: {left:,}" if left else ""
 
     def delivers_to(self, replica: int) -> bool:
         """True while hints are being delivered to `replica`. Anti-entropy waits, to avoid sending the same records."""
@@ -125,7 +126,8 @@ class Handoff:
             self._send_more(delivery)
             if not delivery.in_flight and (delivery.failed or delivery.finished_reading):
                 self._finish(delivery)
-        except Exception:
+        except Exception as error:
+            self._task.record_error(error)
             if self._deliveries.pop(delivery.replica, None) is not None:
                 self._failed_at[delivery.replica] = delivery.after
             raise
@@ -144,7 +146,8 @@ class Handoff:
             return
         try:
             page = self._storage.hints.page(delivery.replica, delivery.after, granted)
-        except StorageError:
+        except StorageError as error:
+            self._task.record_error(error)
             delivery.failed = True
             return
         delivery.finished_reading = not page
@@ -231,7 +234,8 @@ class Handoff:
         if gone:
             try:
                 self._storage.hints.remove_if_unchanged(stored_key, stored)
-            except StorageError:
+            except StorageError as error:
+                self._task.record_error(error)
                 delivery.failed = True
         elif replica in self._view.names and self._targets(delivery, key) == [replica]:
             # The intended replica failed to store this hint, and would probably fail the next ones too. End the pass.

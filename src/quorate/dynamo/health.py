@@ -72,18 +72,14 @@ class Health:
         self._load = load
         self._on_recovered = on_recovered
         self._suspected: dict[int, bool] = {}
-        self._due_ms = 0.0
+        self._due_ms: float | None = None
         self.lag_ms = 0.0
+        ports.tasks.add("failure-detector", self._tick, TICK_INTERVAL_MS)
 
-    def start(self) -> None:
-        self._due_ms = self._ports.clock.monotonic_ms() + TICK_INTERVAL_MS
-        self._ports.scheduler.call_later(TICK_INTERVAL_MS, self._tick)
-
-    def _tick(self) -> None:
+    def _tick(self) -> float:
         now_ms = self._ports.clock.monotonic_ms()
-        self.lag_ms = now_ms - self._due_ms
+        self.lag_ms = 0.0 if self._due_ms is None else now_ms - self._due_ms
         self._due_ms = now_ms + TICK_INTERVAL_MS
-        self._ports.scheduler.call_later(TICK_INTERVAL_MS, self._tick)
         if self.lag_ms > STALL_MS:
             self._peers.on_stall(now_ms)
         self._peers.detector.tick(now_ms)
@@ -97,3 +93,4 @@ class Health:
             if member not in suspected and self._ports.transport.connected(member):
                 self._on_recovered(member)
         self._suspected = suspected
+        return TICK_INTERVAL_MS

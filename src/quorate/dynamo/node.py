@@ -72,8 +72,7 @@ class DynamoNode:
     def start(self, ready: Callable[[], None]) -> None:
         """Start the background work. `ready` is called when the node can create versions."""
         self.parts.storage.trees.start()
-        for part in (self._handoff, self._anti_entropy, self._health, self.gossip):
-            part.start()
+        self.parts.ports.tasks.start()
         self.parts.storage.epochs.start(ready)
 
     def get(self, request: GetRequest, reply: GetReply, remaining_ms: int = 0) -> None:

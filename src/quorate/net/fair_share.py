@@ -38,15 +38,14 @@ class FairShare:
         if self._yielded_ms is None:
             self._yield()
 
-    def clear(self) -> None:
-        self._waiting.clear()
-
     def _yield(self) -> None:
         self._yielded_ms = self._ports.clock.monotonic_ms()
         self._ports.scheduler.call_soon(self._slice)
 
     def _slice(self) -> None:
         assert self._yielded_ms is not None
+        if self._ports.tasks.stopped:
+            return  # The store may be closed.
         now_ms = self._ports.clock.monotonic_ms()
         ends_ms = now_ms + min(SLICE_MAX_MS, now_ms - self._yielded_ms)
         try:

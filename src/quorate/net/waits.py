@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 def survive(ports: Ports, coroutine: Coroutine[Any, Any, object]) -> Wait[None]:
-    """Wait until `coroutine` ends, even with an exception, so that a background loop can continue after a failed step.
+    """Wait until `coroutine` ends, even with an exception.
 
     The exception is still raised to the event loop.
     """

@@ -111,7 +111,7 @@ class Node:
         `newborn` is True if the node's identity was just created, and `new_cluster` if no member has used `founding`
         yet. `on_departed` is called when the node has left the cluster and handed over its data.
         """
-        self.ports, self._is_newborn, self.has_stopped = ports, newborn, False
+        self.ports, self._is_newborn = ports, newborn
         self.read_only_mode = read_only_mode = ReadOnlyMode()
         self.rings = rings = CurrentRing(
             ports, founding, newborn, new_cluster, self._is_connected_with_any, self.on_disk_failed
@@ -150,7 +150,7 @@ class Node:
         self._register_handlers()
 
     def start(self, ready: Callable[[], None]) -> None:
-        """Start the background work. `ready` is called when the node may take requests."""
+        """Load the stored state and start the tasks. `ready` is called when the node may take requests."""
         report = self.ports.engine.report
         if report.may_have_lost_writes:
             log.warning("the last stop may have lost unsynced writes")
@@ -163,25 +163,17 @@ class Node:
             self.storage.completions.load(self._is_newborn)
             self._save_completeness()
             self.bootstrap.restore()
-            self.missed.start()
-            self.register_votes.start()
-            self.page_collector.start()
-            self.indexes.start()
-            self.coordinator.late_attempts.start()
+            self.missed.load()
+            self.register_votes.load()
+            self.page_collector.load()
+            self.indexes.load()
+            self.coordinator.late_attempts.load()
+            self.disk_watch.check()
         except StorageError as error:
             self.on_disk_failed(error)
         self.ring_service.start()
         self.incarnations.start()
-        self.handoff.start()
-        self.sweep.start()
-        self.anti_entropy.start()
-        self.health.start()
-        self.peers.clocks.start()
-        self.groups.start()
-        self.recovery.start()
-        self.dropped_buckets.on_ring()
-        self._vacant_buckets.on_ring()
-        self.disk_watch.check()
+        self.ports.tasks.start()
         self.storage.epochs.start(ready)
 
     def _save_completeness(self) -> None:
@@ -192,21 +184,10 @@ class Node:
 
     def stop(self) -> None:
         """Flush queued records and Merkle trees. Close the transport before this call, and the engine after it."""
-        self.has_stopped = True
-        self.disk_watch.stop()
-        self.anti_entropy.stop()
-        self.sweep.stop()
-        self.coordinator.late_attempts.stop()
-        self.page_collector.stop()
-        self.ring_service.conversion.stop()
-        self.missed.stop()
-        self.dropped_buckets.stop()
-        self._vacant_buckets.stop()
-        self.indexes.stop()
-        self.notifications.expiries.stopped = True
-        self.groups.stop()
+        self.ports.tasks.stop()
+        self.groups.apply_stable()
         self.storage.commits.flush()
-        self.incarnations.stop()
+        self.incarnations.save()
         stop_trees(self.ports.engine, self.read_only_mode, self.storage)
 
     def set_limits(

@@ -44,7 +44,10 @@ class CompletionStore:
         self._rows: deque[_Row] = deque()
         self._by_key: dict[bytes, deque[_Row]] = {}
         self._size = self._last = 0
-        self._sweeps = self._is_saved = False
+        self._is_saved = False
+        self._task = ports.tasks.add(
+            "completion-cleanup", self._sweep, progress=lambda: f"records left: {len(self._rows):,}"
+        )
         self.complete_since_ms = ports.clock.monotonic_ms()
         """Completion records from before this monotonic time may be missing."""
 
@@ -109,20 +112,16 @@ class CompletionStore:
         self._rows.append(row)
         self._by_key.setdefault(key, deque()).append(row)
         self._size += size
-        if not self._sweeps:
-            self._sweeps = True
-            self._ports.scheduler.call_later(COMPLETIONS_KEPT_MS, self._sweep)
+        self._task.wake(COMPLETIONS_KEPT_MS)
 
-    def _sweep(self) -> None:
+    def _sweep(self) -> float | None:
         before_ms = self._ports.clock.monotonic_ms() - COMPLETIONS_KEPT_MS
         for _ in range(_SWEPT_MAX):
             if not self._rows or self._rows[0].since_ms > before_ms:
                 break
             self._drop_oldest()
         self._commits.wait(False, no_waiter, None)
-        self._sweeps = bool(self._rows)
-        if self._sweeps:
-            self._ports.scheduler.call_later(_SWEEP_MS, self._sweep)
+        return _SWEEP_MS if self._rows else None
 
     def _drop_oldest(self) -> _Row:
         row = self._rows.popleft()

@@ -64,30 +64,24 @@ class DiskWatch:
         self._view = view
         self._read_only_mode = read_only_mode
         self._on_failed = on_failed
-        self._stopped = False
+        ports.tasks.add("disk-space", self.check, RESERVE_CHECK_INTERVAL_MS)
         self.measure_room: Callable[[], Room] | None = None
         """Returns the free space and the reserve; None if the engine needs no reserve. Set it before starting."""
 
-    def check(self) -> None:
-        """Enter or leave read-only mode according to the free space, and schedule the next check."""
-        if self._stopped:
-            return
+    def check(self) -> float:
+        """Enter or leave read-only mode according to the free space. Raises `StorageError`."""
         minimum = self._ports.options.disk_free_fraction_min
         try:
             _keep_share(self._read_only_mode, self._ports.engine.free_fraction(), minimum)
         except StorageError as error:
             self._on_failed(error)
-            return
+            raise
         if self.measure_room is not None:
             with contextlib.suppress(StorageError):  # If the disk has failed, the next check reports it.
                 room = self.measure_room()
                 shared = replace(room, needed_bytes=room.needed_bytes * self._workers_on_disk())
                 keep_reserve(self._read_only_mode, shared, minimum)
-        interval_ms = CHECK_INTERVAL_MS if self.measure_room is None else RESERVE_CHECK_INTERVAL_MS
-        self._ports.scheduler.call_later(interval_ms, self.check)
-
-    def stop(self) -> None:
-        self._stopped = True
+        return CHECK_INTERVAL_MS if self.measure_room is None else RESERVE_CHECK_INTERVAL_MS
 
     def _workers_on_disk(self) -> int:
         """Return the number of workers that share this host's disk, all of which may compact at the same time."""

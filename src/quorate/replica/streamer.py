@@ -99,11 +99,11 @@ class RangeStreamer:
         self._peers = parts.peers
         self._storage = parts.storage
         self._background = parts.load.background
-        self.stopped = False
 
-    def stop(self) -> None:
-        """Suspend all scans before their next read. The engine may be closed afterwards."""
-        self.stopped = True
+    @property
+    def stopped(self) -> bool:
+        """True once the node stops. Scans are then suspended before their next read, as the engine may be closed."""
+        return self._ports.tasks.stopped
 
     # --- scan ---
 

@@ -15,68 +15,99 @@ A node whose store is damaged stops, has it rebuilt, and starts again in the sam
 """
 
 from __future__ import annotations
-
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import dataclass
+from dataclasses import field
+from functools import partial
+from pathlib import Path
+from quorate import __version__
+from quorate._compiled import BUILD
+from quorate._platform import allow_open_files
+from quorate._platform import memory_bytes
+from quorate._process import settle_allocator
+from quorate._process import settle_garbage_collector
+from quorate.adapters.metrics import Facts
+from quorate.adapters.metrics import Metrics
+from quorate.adapters.runtime.system import LoopScheduler
+from quorate.adapters.runtime.system import SystemClock
+from quorate.adapters.runtime.system import SystemRng
+from quorate.adapters.storage.failures import damaged_store
+from quorate.adapters.transport.tcp import TcpTransport
+from quorate.api.http_server import HttpServer
+from quorate.api.resp import first_release
+from quorate.api.resp.server import RespServer
+from quorate.base.errors import DamagedBlock
+from quorate.base.errors import DamagedStore
+from quorate.base.errors import QuorateError
+from quorate.base.errors import StartupError
+from quorate.base.errors import StorageError
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
+from quorate.base.limits import CLIENT_CONNECTIONS_MAX
+from quorate.base.limits import CLOCK_CHECK_INTERVAL_MS
+from quorate.base.limits import HTTP_CONNECTIONS_MAX
+from quorate.base.limits import PEER_CONNECTIONS_MAX
+from quorate.base.node_ports import Ports
+from quorate.base.options import NodeOptions
+from quorate.base.ports import Clock
+from quorate.base.ports import Engine
+from quorate.base.tasks import Tasks
+from quorate.compat.rings import migrate_ledger
+from quorate.dashboard.assets import load_assets
+from quorate.metadata.contents import of_value
+from quorate.metadata.contents import read_ring
+from quorate.metadata.plans.losses import listed
+from quorate.net.handshake import Identity as PeerIdentity
+from quorate.node.messages import CODEC
+from quorate.node.node import Node
+from quorate.server.backups.service import BackupService
+from quorate.server.cluster.identity import establish
+from quorate.server.cluster.identity import identify
+from quorate.server.cluster.identity import refuse_retired
+from quorate.server.cluster.joining import check_membership
+from quorate.server.cluster.joining import wait_to_be_joined
+from quorate.server.cluster.ring_followers import RingCopy
+from quorate.server.cluster.ring_followers import SecretsInUse
+from quorate.server.cluster.ring_followers import credentials_of
+from quorate.server.cluster.upgrading import upgrade_directory
+from quorate.server.configuration import NodeConfiguration
+from quorate.server.configuration import cache_bytes
+from quorate.server.directory.data_directory import DataDirectory
+from quorate.server.directory.data_directory import Retirement
+from quorate.server.directory.data_directory import keep_private
+from quorate.server.directory.data_directory import refuse_newer
+from quorate.server.network.certificates import ClientTls
+from quorate.server.network.certificates import PeerCertificate
+from quorate.server.network.certificates import peer_tls
+from quorate.server.network.client_ports import BACKLOG
+from quorate.server.network.client_ports import Port
+from quorate.server.network.client_ports import bind
+from quorate.server.network.client_ports import drain
+from quorate.server.network.client_ports import open_port
+from quorate.server.network.logins import make_logins
+from quorate.server.runtime.compactor import Compactor
+from quorate.server.runtime.compactor import follow_backlog
+from quorate.server.runtime.output import EventWriter
+from quorate.server.runtime.output import log_as
+from quorate.server.runtime.recorder import LoopLag
+from quorate.server.runtime.recorder import Recorder
+from quorate.server.runtime.stopping import unless_stopped
+from quorate.server.runtime.stopping import watch_stop
+from quorate.server.runtime.supervision import Supervision
+from quorate.server.runtime.watched_node import WatchedNode
+from quorate.server.runtime.watched_node import wait_for_peers
+from quorate.server.settings.own_addresses import settle_addresses
+from quorate.server.settings.reloading import Reloading
+from typing import Any
+from typing import TYPE_CHECKING
+from typing import cast
 import asyncio
 import gc
 import logging
 import os
 import socket
 import time
-from collections.abc import Callable
-from contextlib import closing
-from dataclasses import dataclass, field
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
-
 import uvloop
-
-from quorate import __version__
-from quorate._compiled import BUILD
-from quorate._platform import allow_open_files, memory_bytes
-from quorate._process import settle_allocator, settle_garbage_collector
-from quorate.adapters.metrics import Facts, Metrics
-from quorate.adapters.runtime.system import LoopScheduler, SystemClock, SystemRng
-from quorate.adapters.storage.failures import damaged_store
-from quorate.adapters.transport.tcp import TcpTransport
-from quorate.api.http_server import HttpServer
-from quorate.api.resp import first_release
-from quorate.api.resp.server import RespServer
-from quorate.base.errors import DamagedBlock, DamagedStore, QuorateError, StartupError, StorageError
-from quorate.base.feature_level import FEATURE_LEVEL_MIN
-from quorate.base.limits import (
-    CLIENT_CONNECTIONS_MAX,
-    CLOCK_CHECK_INTERVAL_MS,
-    HTTP_CONNECTIONS_MAX,
-    PEER_CONNECTIONS_MAX,
-)
-from quorate.base.node_ports import Ports
-from quorate.base.options import NodeOptions
-from quorate.base.ports import Clock, Engine
-from quorate.compat.rings import migrate_ledger
-from quorate.dashboard.assets import load_assets
-from quorate.metadata.contents import of_value, read_ring
-from quorate.metadata.plans.losses import listed
-from quorate.net.handshake import Identity as PeerIdentity
-from quorate.node.messages import CODEC
-from quorate.node.node import Node
-from quorate.server.backups.service import BackupService
-from quorate.server.cluster.identity import establish, identify, refuse_retired
-from quorate.server.cluster.joining import check_membership, wait_to_be_joined
-from quorate.server.cluster.ring_followers import RingCopy, SecretsInUse, credentials_of
-from quorate.server.cluster.upgrading import upgrade_directory
-from quorate.server.configuration import NodeConfiguration, cache_bytes
-from quorate.server.directory.data_directory import DataDirectory, Retirement, keep_private, refuse_newer
-from quorate.server.network.certificates import ClientTls, PeerCertificate, peer_tls
-from quorate.server.network.client_ports import BACKLOG, Port, bind, drain, open_port
-from quorate.server.network.logins import make_logins
-from quorate.server.runtime.compactor import Compactor, follow_backlog
-from quorate.server.runtime.output import EventWriter, log_as
-from quorate.server.runtime.recorder import LoopLag, Recorder
-from quorate.server.runtime.stopping import unless_stopped, watch_stop
-from quorate.server.runtime.supervision import Supervision
-from quorate.server.runtime.watched_node import WatchedNode, wait_for_peers
-from quorate.server.settings.own_addresses import settle_addresses
-from quorate.server.settings.reloading import Reloading
 
 if TYPE_CHECKING:
     from quorate.adapters.storage.rocksdb import RocksDbEngine
@@ -144,7 +175,7 @@ class NodeProcess:
     _supervision: Supervision | None = None
     _store: RocksDbEngine | None = None
     _compactor: Compactor | None = None
-    _tasks: list[asyncio.Task[None]] = field(default_factory=list)
+    _tasks: Tasks | None = None
     _stopping: asyncio.Event = field(default_factory=asyncio.Event)
     _exit_code: int = 0
 
@@ -197,8 +228,8 @@ class NodeProcess:
         except DamagedBlock as error:
             raise damaged_store(self.directory.store_path, str(error.__cause__ or error)) from None
         finally:
-            for task in self._tasks:
-                task.cancel()
+            if self._tasks is not None:
+                self._tasks.stop()
             scheduler.close()  # Cancel all pending callbacks first, so that none of them reaches the closed store.
             if self._compactor is not None:
                 self._compactor.stop()
@@ -236,9 +267,11 @@ class NodeProcess:
         node.when_serving(lambda: self._on_serving(node))
         backups = self._make_backups(node)
         resp, http = self._make_interfaces(node, backups)
+        node.ports.tasks.include(resp.tasks)
+        node.ports.tasks.include(http.tasks)
         self._make_changeable(node, resp, http)
         recorder = _record_activity(node, resp, http, backups)
-        lag = LoopLag(asyncio.get_running_loop())
+        lag = LoopLag(node.ports)
         http.metrics = Metrics(lambda: self._facts(node, lag, resp, http)).scrape
         # These block the event loop, so they run before peers can send requests.
         settle_garbage_collector()
@@ -252,7 +285,6 @@ class NodeProcess:
         self._report_ready()
         await self._stopping.wait()
         await _close((client_server, web_server), resp, http, node)
-        lag.stop()
         recorder.stop()
         await transport.stop()
         if backups is not None:
@@ -263,10 +295,8 @@ class NodeProcess:
     def _watch_store(self, node: Node) -> None:
         if self._store is not None and self.healing is not None:
             self.healing.begin(node)
-            self._tasks += [
-                asyncio.create_task(self.healing.watch(node, self._store, self._stopping)),
-                asyncio.create_task(follow_backlog(node, self._store.write_backlog)),
-            ]
+            self.healing.watch(node, self._store, self._stopping)
+            node.ports.tasks.add("write-throttle", partial(follow_backlog, node, self._store.write_backlog), 0)
 
     def _follow_level(self, node: Node, transport: TcpTransport) -> None:
         """Keep older programs away from the directory and the peer port, before anything of a new level is written.
@@ -294,7 +324,7 @@ class NodeProcess:
         """Store each new ring in the cluster file, and pass new secrets and renewed certificates to the transport."""
         self._peer_certificate.use = transport.use_tls
         self._reloading.read_files.append(self._peer_certificate.reload)
-        self._tasks.append(asyncio.create_task(self._peer_certificate.follow_files()))
+        self._peer_certificate.follow_files(node.ports.tasks)
         node.watch_ring(
             SecretsInUse(self.configuration.secret, self.configuration.data, transport.use_credentials).on_ring
         )
@@ -319,6 +349,7 @@ class NodeProcess:
         self._reloading.apply.append(apply)
         if self._tls is not None:
             self._tls.obey(self._reloading, resp, http)
+            self._tls.follow_files(node.ports.tasks)
         resp.settings, resp.change_settings = self._reloading.settings, self._reloading.set
 
     def _on_serving(self, node: WatchedNode) -> None:
@@ -355,6 +386,7 @@ class NodeProcess:
         if self._store is not None:
             node.disk_watch.measure_room = self._store.space().room
         transport.attach(node)
+        self._tasks = node.ports.tasks
         return node
 
     def _start_compactor(self, node: Node, resp: RespServer) -> None:

@@ -502,7 +502,7 @@ def _exchanging(initiator: int, peer: int) -> Moving:
     cluster.cut(write_replicas[1], write_replicas[2])
     moving.stock()
     for number in cluster.nodes:
-        cluster.nodes[number].anti_entropy.stop()
+        cluster.nodes[number].ports.tasks["anti-entropy"].stop()
         for key in (b"a", KEY, b"z"):
             assert cluster.bodies(key)[moving.target - 1] is None
     for number in cluster.nodes:

@@ -59,7 +59,7 @@ def test_a_damaged_record_is_reported_and_is_no_copy():
 
 def test_a_stopped_scan_reads_no_more_and_does_not_end():
     cluster, streamer, everything = node_with(names(CHUNK_RECORDS + 1))
-    chunks, ended = consume(cluster, streamer.records([everything]), lambda chunk: streamer.stop())
+    chunks, ended = consume(cluster, streamer.records([everything]), lambda chunk: cluster.nodes[1].ports.tasks.stop())
     assert len(chunks) == 1 and not ended
 
 

@@ -1,4 +1,4 @@
-"""Answers HTTP requests that have the header `X-Amz-Target`, and runs the upkeep of tables.
+"""Answers HTTP requests that have the header `X-Amz-Target`.
 
 With a password, a request must be signed with a user's access key (`metadata.access_keys`). The key's id cannot be
 guessed, and is checked before the body is read. Only the dashboard sends no signature: the HTTP server logs it in.
@@ -86,26 +86,13 @@ class Endpoint:
     def __init__(self, server: ServerState) -> None:
         self._server = server
         self._catalog = Catalog(server.store)
-        self._upkeep = Upkeep(server.store, server.database, self._catalog)
+        upkeep = Upkeep(server.store, server.database, self._catalog)
+        self.keep_up, self.upkeep_progress = upkeep.round, upkeep.progress
         self._retries = Retries()
-        self._keeps_up = False
         self._users: Mapping[str, User] | None = None
         self._secrets: list[ClusterSecret] = []
         self._keys: dict[str, tuple[str, bytes, str]] = {}
         """Access key id → (user, salt of the password, secret). It is rebuilt when `_users` or `_secrets` change."""
-
-    def keep_up(self) -> None:
-        """Begin a round of background work, unless one is running."""
-        if not self._keeps_up:
-            self._keeps_up = True
-            steps.run(self._round(), lambda _: None)
-
-    async def _round(self) -> None:
-        try:
-            await self._upkeep.round()
-        except Exception:
-            log.exception("the upkeep of tables has failed; this is a bug")
-        self._keeps_up = False
 
     async def answer(
         self, connection: HttpConnection, request: web.BaseRequest, request_id: str, login: Login | None

@@ -28,7 +28,8 @@ from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.failure import Failure
 from quorate.base.measures import Measures
-from quorate.base.ports import Cancellable, Clock, Scheduler
+from quorate.base.ports import Clock, Scheduler
+from quorate.base.tasks import Tasks
 from quorate.data.database import Database
 from quorate.interface.backups.backups import Backups
 from quorate.interface.notifications.messages import Changed
@@ -132,7 +133,9 @@ class RespListener:
         self.connections_made = self.commands_per_s = self._commands_before = 0
         self._flush_due: list[Client] = []
         self._closed = self._sweep_was_late = False
-        self._timer: Cancellable = scheduler.call_later(self.timeouts.sweep_ms, self._sweep)
+        self.tasks = Tasks(clock, scheduler)
+        self.tasks.add("redis-timeouts", self._sweep, self.timeouts.sweep_ms)
+        self.tasks.start()
         self.attach()
 
     def attach(self) -> None:
@@ -153,7 +156,7 @@ class RespListener:
     def close(self) -> None:
         """Stop accepting commands. Each connection closes once its replies are sent. Safe to call repeatedly."""
         self._closed = True
-        self._timer.cancel()
+        self.tasks.stop()
         for connection in list(self.connections.values()):
             connection.close_after_replies()
 
@@ -267,7 +270,7 @@ class RespListener:
         for connection in due:
             connection.flush()
 
-    def _sweep(self) -> None:
+    def _sweep(self) -> float:
         now_ms = self.clock.monotonic_ms()
         commands = sum([usage.calls for usage in self.command_log.usages.values()])
         self.commands_per_s = int(1000 * (commands - self._commands_before) / max(1.0, now_ms - self.now_ms))
@@ -277,4 +280,4 @@ class RespListener:
         for connection in list(self.connections.values()):
             if connection.overdue(now_ms):
                 connection.abort()
-        self._timer = self.scheduler.call_later(self.timeouts.sweep_ms, self._sweep)
+        return self.timeouts.sweep_ms

@@ -63,6 +63,13 @@ class Upkeep:
         self._due_ms: dict[bytes, float] = {}
         """The monotonic time of the next step, for each bucket that this node works on."""
         self._passes: dict[bytes, _Pass] = {}
+        self._failures: dict[bytes, str] = {}
+        """Why the last step failed, by bucket. Replicas that are down are the usual cause, so this is no error."""
+
+    def progress(self) -> str:
+        if self._failures:
+            return f"tables waiting: {len(self._failures):,} ({min(self._failures.values())})"
+        return f"tables being scanned: {len(self._passes):,}"
 
     async def round(self) -> None:
         """Work on the tables that are due, for a few seconds at most. The next round continues unfinished passes."""
@@ -77,6 +84,10 @@ class Upkeep:
                 session = Session(self._database)
                 outcome = await session.outcome(self._step(session, bucket))
                 wait_ms = _INTERVAL_MS if isinstance(outcome, Failure) else outcome
+                if isinstance(outcome, Failure):
+                    self._failures[bucket] = outcome.message
+                else:
+                    self._failures.pop(bucket, None)
                 self._due_ms[bucket] = clock.monotonic_ms() + wait_ms
                 await session.pause()
 
@@ -87,6 +98,7 @@ class Upkeep:
         mine = [one for one in buckets if members[xxh3_64_intdigest(one) % len(members)] == node.self_number()]
         self._due_ms = {bucket: self._due_ms.get(bucket, 0) for bucket in mine}
         self._passes = {bucket: one for bucket, one in self._passes.items() if bucket in self._due_ms}
+        self._failures = {bucket: why for bucket, why in self._failures.items() if bucket in self._due_ms}
         return [bucket for bucket, due_ms in self._due_ms.items() if due_ms <= now_ms]
 
     async def _step(self, session: Session, bucket: bytes) -> float:

@@ -62,9 +62,7 @@ class GossipRounds:
         """Identifies the last membership change for which this node has copied all data, by the change's first ring."""
         self._gossip = Gossip(ports.number, own.id, self._next_generation(), self._facts())
         self.on_ring()
-
-    def start(self) -> None:
-        self._ports.scheduler.call_later(ROUND_INTERVAL_MS * self._ports.rng.random(), self._round)
+        ports.tasks.add("gossip", self._round, ROUND_INTERVAL_MS * ports.rng.random())
 
     def on_ring(self) -> None:
         """Publish the node's current ring and bootstrap progress with the next exchange."""
@@ -108,13 +106,13 @@ class GossipRounds:
             lacks_writes=self._lacks_writes(),
         )
 
-    def _round(self) -> None:
-        self._ports.scheduler.call_later(ROUND_INTERVAL_MS, self._round)
+    def _round(self) -> float:
         self._gossip.announce(self._facts())
         down = [other for other in self._view.other_numbers if not self._ports.transport.connected(other)]
         begun = self._gossip.round(self._ports.rng, down)
         if begun is not None:
             self._ports.transport.send(begun[0], replace(begun[1], wall_ms=self._ports.clock.wall_ms()))
+        return ROUND_INTERVAL_MS
 
     def _next_generation(self) -> int:
         # A damaged stored generation reads as None. The new generation then comes from the wall clock alone.

@@ -14,7 +14,6 @@ from typing import Final
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.repair.exchange import Exchange, ExchangeFigures, PartitionFigures
 from quorate.dynamo.repair.exchange_responder import ExchangeResponder
-from quorate.net.waits import run
 
 log = logging.getLogger(__name__)
 
@@ -42,27 +41,17 @@ class AntiEntropy:
         self._damage = Damage(parts)
         self._exchange: Exchange | None = None
         self._held = False
-        self._due_ms = 0.0
+        self._due_ms = self._ports.clock.monotonic_ms() + self._jittered(FIRST_DELAY_MS)
         self._count = 0
         self._last_with: dict[int, int] = {}
         """Peer → the serial number of its last exchange. A peer is absent if it has had none since it connected."""
         self.responder = ExchangeResponder(parts, delivers_to, self._is_incomplete)
         self._bootstrap.wake = self._hurry
-
-    def start(self) -> None:
-        """Begin the periodic exchanges. With an interval of 0, they run only during a bootstrap."""
-        self._due_ms = self._ports.clock.monotonic_ms() + self._jittered(FIRST_DELAY_MS)
-        self._ports.scheduler.call_later(TICK_MS, self._tick)
+        self._task = parts.ports.tasks.add("anti-entropy", self._exchange_if_due, TICK_MS, self._progress)
 
     @property
     def exchanging(self) -> bool:
         return self._exchange is not None
-
-    def stop(self) -> None:
-        """End the running exchange before its next step, and begin no other."""
-        self._held = True
-        if self._exchange is not None:
-            self._exchange.stopped = True
 
     def wake(self, peer: int) -> None:
         """Compare with `peer` soon: it has just connected, and may have missed writes."""
@@ -142,24 +131,25 @@ class AntiEntropy:
 
     def _begin_now(self) -> None:
         self._due_ms = 0.0
-        self._ports.scheduler.call_soon(self._begin_if_due)
+        self._task.hurry()
 
     def _jittered(self, delay_ms: float) -> float:
         """Vary a delay by up to half, so that nodes that started together do not stay in step."""
         return delay_ms * (0.5 + self._ports.rng.random())
 
-    def _tick(self) -> None:
-        self._ports.scheduler.call_later(TICK_MS, self._tick)
-        self._begin_if_due()
+    def _progress(self) -> str:
+        if self._exchange is None:
+            return f"exchanges: {self._count:,}"
+        return f"comparing with {self._peers.names([self._exchange.peer])[0]}"
 
-    def _begin_if_due(self) -> None:
+    async def _exchange_if_due(self) -> float:
+        """Run the next periodic exchange. With an interval of 0, they run only during a bootstrap."""
         now_ms, interval_ms = self._ports.clock.monotonic_ms(), self._ports.options.anti_entropy_interval_ms
         is_needed = interval_ms > 0 or bool(self._bootstrap.partitions) or self._urgent()
         is_idle = self._exchange is None and not self._held and not self._parts.read_only_mode.reason
         if is_needed and is_idle and now_ms >= self._due_ms and (peers := self._partners()):
-            # Set the next time now, because `_ended` does not run if the exchange raises.
-            self._due_ms = now_ms + (interval_ms or UNREADY_DELAY_MS)
-            run(self.exchange_with(self._next_exchange(peers)), self._ended)
+            self._ended(await self.exchange_with(self._next_exchange(peers)))
+        return TICK_MS
 
     def _next_exchange(self, peers: list[int]) -> Exchange:
         return self.exchange(peers[0], self.note, periodic=True)

@@ -163,7 +163,6 @@ class Exchange:
         self._in_progress: set[int] = set()
         """The partitions whose differences are being repaired."""
         self.figures = ExchangeFigures()
-        self.stopped = False
         """Set this to end the exchange before its next step."""
 
     async def run(self) -> ExchangeFigures:
@@ -426,7 +425,7 @@ class Exchange:
     # --- requests ---
 
     def _check_still_on(self) -> None:
-        if self.stopped:
+        if self._ports.tasks.stopped:
             raise _ExchangeGivenUp("this node stops")
         if self._parts.read_only_mode.reason:
             raise _ExchangeGivenUp("this node is in read-only mode")

@@ -83,6 +83,8 @@ class Bootstrap:
         """Asks a peer whether its store is empty, and for whom it holds hints. The answer goes to `on_state`."""
         self.wake: Callable[[], None] = lambda: None
         """Makes anti-entropy begin its next exchange without waiting for its interval."""
+        self._patience_task = ports.tasks.add("power-failure-recovery", self._lose_patience)
+        self._owing_task = ports.tasks.add("awaited-hints", self._ask_again)
 
     def restore(self) -> None:
         """Call this at start. It resumes an unfinished bootstrap, or begins one if the store may lack writes.
@@ -109,14 +111,14 @@ class Bootstrap:
         self.partitions.update({partition: {} for partition in self._suspect})
         self.urgent = True
         self._began_ms = self._ports.clock.monotonic_ms()
-        self._ports.scheduler.call_later(PATIENCE_MS, self._lose_patience)
+        self._patience_task.wake(PATIENCE_MS)
 
-    def _lose_patience(self) -> None:
+    def _lose_patience(self) -> float | None:
         """After `PATIENCE_MS`, finish the suspect partitions that wait only for unreachable replicas."""
         if self._view.serves:
             self._look_at(list(self.partitions))
-        else:
-            self._ports.scheduler.call_later(SERVING_INTERVAL_MS, self._lose_patience)
+            return None
+        return SERVING_INTERVAL_MS
 
     def begin(self, partitions: Iterable[int] | None = None) -> None:
         """Start the bootstrap of `partitions` (None: all) from the beginning. Raises `StorageError`."""
@@ -167,8 +169,7 @@ class Bootstrap:
         """Handle a peer's report on its store, which comes when it connects and when `introduce` asks for it."""
         # Wait only for hints held in this region. A read never promises to see other regions' latest writes.
         if self._ports.number in keeps_hints_for and self._view.is_near(peer):
-            if not self.owing:
-                self._ports.scheduler.call_later(OWING_INTERVAL_MS, self._ask_again)
+            self._owing_task.wake(OWING_INTERVAL_MS)
             self.owing[peer] = True
         else:
             self.owing.pop(peer, None)
@@ -180,16 +181,15 @@ class Bootstrap:
         if all(number in self._empty_peers for number in self._view.other_numbers):
             self.give_up()
 
-    def _ask_again(self) -> None:
+    def _ask_again(self) -> float | None:
         """Ask the peers in `owing` whether they still have hints. Disconnected ones are dropped until they
         reconnect."""
         self.owing = {
             peer: True for peer in self.owing if peer in self._view.names and peer not in self._peers.disconnected
         }
-        if self.owing:
-            self._ports.scheduler.call_later(OWING_INTERVAL_MS, self._ask_again)
         for peer in self.owing:
             self.introduce(peer)
+        return OWING_INTERVAL_MS if self.owing else None
 
     def on_compared(self, peer: int, partition: int, n: int, whole: bool) -> None:
         """Record that this node has copied all that it can of a partition of scheme `n` from `peer`.

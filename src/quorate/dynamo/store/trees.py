@@ -18,7 +18,7 @@ from itertools import islice
 from typing import Any, Final
 
 from quorate.base.admission.background import BackgroundAdmission
-from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.errors import DamagedRecord
 from quorate.base.keyspace import bucket_name, bucket_prefixes, is_storage_key, prefix_end
 from quorate.base.limits import DAMAGED_KEYS_MAX, MIB, SCAN_RECORDS_PER_OPERATION
 from quorate.base.node_ports import Ports
@@ -70,7 +70,7 @@ class Trees:
         self._damaged: dict[bytes, None] = {}
         """The keys of known damaged records, oldest first. The list is capped: rediscovering one only costs a
         rebuild."""
-        self._walking = False
+        self._task = ports.tasks.add("merkle-trees", self._walk, progress=self._progress)
         self._costly = True
         """True if the walk's last step read any records. If not, its next step needs no budget for background work."""
         self._moving: dict[int, None] = {}
@@ -263,38 +263,32 @@ class Trees:
     # --- the walk ---
 
     def _walk_soon(self) -> None:
-        if (self._unhashed or self._moving) and not self._walking:
-            self._walking = True
-            self._ports.scheduler.call_soon(self._walk)
+        if self._unhashed or self._moving:
+            self._task.wake()
 
-    def _walk(self) -> None:
+    def _progress(self) -> str:
+        return f"partitions left: {len(self._unhashed) + len(self._moving):,}"
+
+    def _walk(self) -> float | None:
         """Take one step of the moves and rebuilds, with as many records as the budget for background work allows."""
         if self._read_only_mode.broken:
-            self._ports.scheduler.call_later(DISK_RETRY_MS, self._walk)
-            return
+            return DISK_RETRY_MS
         granted = TOKENS_PER_STEP_MAX
         if self._costly:
             granted = self._background.take(TOKENS_PER_STEP_MAX, self._ports.clock.monotonic_ms())
         if granted == 0:
-            self._ports.scheduler.call_later(self._background.delay_ms(), self._walk)
-            return
+            return self._background.delay_ms()
         left = limit = granted * SCAN_RECORDS_PER_OPERATION
-        try:
-            for partition in list(islice(self._moving, STEP_PARTITIONS_MAX)):
-                left -= self._move(partition)
-                if left <= 0:
-                    break
-            for partition in list(islice(self._unhashed, STEP_PARTITIONS_MAX)):
-                if left <= 0:
-                    break
-                left -= self._walk_on(partition, left)
-        except StorageError as error:
-            log.error("cannot rebuild the hash trees: %s", error)
-            self._ports.scheduler.call_later(DISK_RETRY_MS, self._walk)
-            return
+        for partition in list(islice(self._moving, STEP_PARTITIONS_MAX)):
+            left -= self._move(partition)
+            if left <= 0:
+                break
+        for partition in list(islice(self._unhashed, STEP_PARTITIONS_MAX)):
+            if left <= 0:
+                break
+            left -= self._walk_on(partition, left)
         self._costly = left < limit
-        self._walking = False
-        self._walk_soon()
+        return 0.0 if self._unhashed or self._moving else None
 
     def _walk_on(self, partition: int, limit: int) -> int:
         """Add up to `limit` records of a partition to its trees. Returns their count, or `limit` if more follow."""

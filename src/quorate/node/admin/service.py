@@ -1,16 +1,12 @@
 """Assembles the components of membership, and notifies each of them of every new ring."""
 
 from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
-from typing import Final
-
 from quorate.base.members import Member
 from quorate.dynamo.gossip.answers import serve
 from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.metadata.messages import ReachableAsk
-from quorate.net.waits import run
 from quorate.node.admin.buckets.bucket_changes import BucketChanges
 from quorate.node.admin.buckets.epoch_changes import BucketEpochChanges
 from quorate.node.admin.forks import RingForks
@@ -33,6 +29,7 @@ from quorate.node.consistent.transactions.trace_survey import TraceSurvey
 from quorate.node.queries.listing.scanner import Scanner
 from quorate.node.upkeep.buckets.conversion import Conversion
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
+from typing import Final
 
 LINGER_MAX_MS: Final = 1_800_000.0
 """How long a member that has left in an orderly way may stay connected to hand over its hints. No limit applies to a
@@ -86,20 +83,17 @@ class RingService(Component):
         register_paxos(node.peers.dispatch, node.rings, decisions, self._recovery)
         serve(node.peers, ReachableAsk, partial(probe_members, node.peers))
         node.peers.dispatch.register(gossip.handlers())
+        node.ports.tasks.add("address-change", partial(self.reconfiguration.announce_address, own), 0)
 
     def start(self) -> None:
-        self._emptied.start()
+        self._emptied.look_again()
         self._rings.start()
         self._set_members()
-        self.decisions.start()
         self._recovery.start()
         self._rings.on_forgotten.append(self._recovery.start)
-        self.gossip.start()
         self.plan_bootstrap.start()
         self.conversion.on_ring()
         self.buckets.on_ring()
-        self.plan_driver.start()
-        run(self.reconfiguration.announce_address(self._own))
         self.departure.on_ring()
 
     def on_connected(self) -> None:

@@ -56,7 +56,7 @@ class RegisterVotes:
         self._bootstrap = node.bootstrap
         self._decisions = decisions
         self._asked_ms = -RENEWAL_INTERVAL_MS
-        self._looking = False
+        self._task = node.ports.tasks.add("group-vote-recovery", self._check)
         self._may_be_new = False
         """True if the store started empty, so this node may be founding a new cluster."""
         self._has_founded = False
@@ -75,7 +75,7 @@ class RegisterVotes:
         node.rings.on_forgotten.append(self.forget)
         node.peers.dispatch.register({Renewal: self._on_renewal})
 
-    def start(self) -> None:
+    def load(self) -> None:
         """Begin to abstain if this store may have lost writes. Raises `StorageError`."""
         engine = self._ports.engine
         lost_memory = self._rings.chain.memory is Memory.LOST
@@ -87,7 +87,7 @@ class RegisterVotes:
         if lost_memory or engine.report.may_have_lost_writes or self._tails.damaged:
             self._forget_all()
         elif self._forgotten is not None:
-            self._check()
+            self._begin_recovery()
         self._finish_migration()
 
     def forget(self) -> None:
@@ -130,8 +130,7 @@ class RegisterVotes:
 
     def _abstain(self) -> None:
         self._note(_EVERY_VERSION)
-        if not self._looking:
-            self._check()
+        self._begin_recovery()
 
     def abstains(self, key: bytes) -> bool:
         """True if this node may have forgotten a promise or an accepted value of the register `key`."""
@@ -162,17 +161,21 @@ class RegisterVotes:
         save_number(self._ports.engine, FORGOTTEN_KEY, version)
         self._forgotten = version
 
-    def _check(self) -> None:
+    def _begin_recovery(self) -> None:
+        if self._task.state == "idle":
+            self._task.wake(CHECK_INTERVAL_MS)
+            self._check()
+
+    def _check(self) -> float | None:
         """Advance the recovery, and check again later until it is finished."""
-        self._looking = self._forgotten is not None
         if self._forgotten is None:
-            return
-        self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._check)
+            return None
         if self._view.serves:
             try:
                 self._advance()
             except StorageError as error:
-                log.debug("the disk has failed, so the node is read-only and keeps abstaining (%s)", error)
+                self._task.record_error(error)
+        return CHECK_INTERVAL_MS
 
     def _advance(self) -> None:
         """Take the next step towards voting again, if it is possible now. Raises `StorageError`."""

@@ -179,7 +179,7 @@ class _Watchers:
         """Storage key → the replies that wait for its watches, each with the version that these must have read. It is
         None while the push may still be an intent."""
         self._due: set[bytes] = set()
-        self._sweeps = False
+        self._task = self._ports.tasks.add("watch-cleanup", self._sweep)
         registers = node.storage.registers
         registers.watched, registers.on_watched = self._entries, self.check_soon
 
@@ -194,7 +194,7 @@ class _Watchers:
             entry = _Entry(message.seen, message.since_ms, self._ports.clock.monotonic_ms())
             self._entries.setdefault(key, {})[watch] = entry
             self._count += 1
-            self._sweep_later()
+            self._task.wake(_KEPT_MS)
         self.check_soon(key)
 
     def when_served(self, key: bytes, reply: _Reply) -> None:
@@ -287,16 +287,10 @@ class _Watchers:
         else:
             self._node.peers.send(member, message)
 
-    def _sweep_later(self) -> None:
-        if self._entries and not self._sweeps:
-            self._sweeps = True
-            self._ports.scheduler.call_later(_KEPT_MS, self._sweep)
-
-    def _sweep(self) -> None:
+    def _sweep(self) -> float | None:
         """Drop the watches that were not renewed in time, as their nodes have probably stopped."""
-        self._sweeps = False
         oldest_ms = self._ports.clock.monotonic_ms() - _KEPT_MS
         for key, entries in list(self._entries.items()):
             for watch in [watch for watch, entry in entries.items() if entry.renewed_ms < oldest_ms]:
                 self._drop(key, watch)
-        self._sweep_later()
+        return _KEPT_MS if self._entries else None

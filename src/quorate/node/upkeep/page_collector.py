@@ -14,27 +14,37 @@ use at any time during the wait, and removes the sealed entries.
 """
 
 from __future__ import annotations
-
-import logging
-from typing import Final
-
-import msgspec
-
 from quorate.base.errors import StorageError
 from quorate.base.keyspace import prefix_end
-from quorate.base.limits import KIB, PAGES_KEPT_MS, SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
+from quorate.base.limits import KIB
+from quorate.base.limits import PAGES_KEPT_MS
+from quorate.base.limits import SCAN_CHUNK_BYTES
+from quorate.base.limits import SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space
-from quorate.dynamo.store.hint import hint_key, unpack_hint
+from quorate.dynamo.store.hint import hint_key
+from quorate.dynamo.store.hint import unpack_hint
 from quorate.dynamo.versions.record_types import Record
-from quorate.net.waits import Wait, admission, pause, run
+from quorate.net.waits import Wait
+from quorate.net.waits import admission
+from quorate.net.waits import pause
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.pages.transfer import PageTransfer
 from quorate.replica.pages.store import Guard
 from quorate.storage.commit_queue import no_waiter
-from quorate.values.pages.layout import paged_bytes, paged_rows, roots_in
+from quorate.values.pages.layout import paged_bytes
+from quorate.values.pages.layout import paged_rows
+from quorate.values.pages.layout import roots_in
 from quorate.values.pages.page_log import LOGS
-from quorate.values.pages.page_set import ID_BYTES, LEAF, PAGES, children_in, id_of, page_key
+from quorate.values.pages.page_set import ID_BYTES
+from quorate.values.pages.page_set import LEAF
+from quorate.values.pages.page_set import PAGES
+from quorate.values.pages.page_set import children_in
+from quorate.values.pages.page_set import id_of
+from quorate.values.pages.page_set import page_key
+from typing import Final
+import logging
+import msgspec
 
 log: Final = logging.getLogger(__name__)
 
@@ -59,41 +69,44 @@ class PageCollector(Component):
         self._store = node.storage.pages
         self._transfer = transfer
         self._runs = False
-        self._stopped = False
+        self._written: dict[bytes, int] = {}
+        """The bytes that had been written to each key at the last check."""
+        self._walk_from, self._walked = PAGES, 0
+        self._verified_ms = node.ports.clock.monotonic_ms()
+        self._verifies = node.ports.engine.report.may_have_lost_writes  # A rebuilt store may lack single pages.
+        add, store = node.ports.tasks.add, self._store
+        self._garbage_task = add("page-garbage", self._follow_writes, progress=lambda: f"keys: {len(store.guards):,}")
+        self._walk_task = add("page-check", self._walk, progress=lambda: f"keys checked: {self._walked:,}")
+        self._log_task = add("page-logs", self._empty_logs, progress=lambda: f"keys: {len(store.logs.by_key):,}")
         self._log_work = 0
         self._store.on_written = self._begin
 
-    def start(self) -> None:
+    def load(self) -> None:
         """Load the logs of page changes from disk, and start the collector if this node has pages. Raises
         `StorageError`."""
         self._store.logs.load(self._ports.engine)
         if self._store.logs.by_key or self._owner_from(PAGES) is not None:
             self._begin()
 
-    def stop(self) -> None:
-        self._stopped = True
-
     def _begin(self) -> None:
         if not self._runs:
             self._runs = True
-            run(self._follow_writes())
-            run(self._walk())
-            run(self._empty_logs())
+            self._garbage_task.wake(_PAUSE_MS)
+            self._walk_task.wake(PAGES_KEPT_MS)
+            self._log_task.wake(_PAUSE_MS)
 
     def _is_on(self) -> bool:
-        return not self._stopped and not self._read_only_mode.broken
+        return not self._read_only_mode.broken
 
-    async def _follow_writes(self) -> None:
-        await pause(self._ports, _PAUSE_MS)
-        written: dict[bytes, int] = {}
-        while self._is_on():
-            due, before, written = [], written, dict(self._store.written)
-            for place, (key, written_bytes) in enumerate(written.items(), 1):
-                if written_bytes >= _WRITTEN_BYTES_MIN and self._is_due(key, written_bytes, before.get(key, 0)):
-                    due.append(key)
-                if not place % SCAN_CHUNK_RECORDS:
-                    await pause(self._ports, _PAUSE_MS)
-            await self._collect(due, admitted=False)
+    async def _follow_writes(self) -> float | None:
+        due, before, self._written = [], self._written, dict(self._store.written)
+        for place, (key, written_bytes) in enumerate(self._written.items(), 1):
+            if written_bytes >= _WRITTEN_BYTES_MIN and self._is_due(key, written_bytes, before.get(key, 0)):
+                due.append(key)
+            if not place % SCAN_CHUNK_RECORDS:
+                await pause(self._ports, _PAUSE_MS)
+        await self._collect(due, admitted=False)
+        return 0 if self._is_on() else None
 
     def _is_due(self, key: bytes, written_bytes: int, before_bytes: int) -> bool:
         """True if `key` has enough garbage to collect. `before_bytes` is `written_bytes` at the last check."""
@@ -101,28 +114,28 @@ class PageCollector(Component):
         rows = paged_rows(record) if written_bytes != before_bytes else 0
         return written_bytes >= paged_bytes(record) // 2 + (rows * _BUSY_BYTES_PER_ROW if rows > _BUSY_ROWS_MIN else 0)
 
-    async def _walk(self) -> None:
+    async def _walk(self) -> float | None:
         options, clock = self._ports.options, self._ports.clock
-        verified_ms, start = clock.monotonic_ms(), PAGES
-        verifies = self._ports.engine.report.may_have_lost_writes  # A store that was rebuilt may lack single pages.
-        await pause(self._ports, PAGES_KEPT_MS)
-        while self._is_on():
-            due: list[bytes] = []
-            for _ in range(_KEYS_AT_ONCE_MAX):
-                try:
-                    key = self._owner_from(start) if self._is_on() else None
-                except StorageError:
-                    key = None
-                if key is None:
-                    start = PAGES
-                    verifies = clock.monotonic_ms() - verified_ms >= (options.sweep_interval_ms or options.grace_ms / 8)
-                    verified_ms = clock.monotonic_ms() if verifies else verified_ms
-                    break
-                start = prefix_end(page_key(key))
-                if verifies or not paged_bytes(self._record_of(key)):
-                    due.append(key)
-                await pause(self._ports, 5 * _PAUSE_MS)
-            await self._collect(due, admitted=True)
+        interval_ms = options.sweep_interval_ms or options.grace_ms / 8
+        due: list[bytes] = []
+        for _ in range(_KEYS_AT_ONCE_MAX):
+            try:
+                key = self._owner_from(self._walk_from) if self._is_on() else None
+            except StorageError as error:
+                self._walk_task.record_error(error)
+                key = None
+            if key is None:
+                self._walk_from = PAGES
+                self._verifies = clock.monotonic_ms() - self._verified_ms >= interval_ms
+                self._verified_ms = clock.monotonic_ms() if self._verifies else self._verified_ms
+                break
+            self._walk_from = prefix_end(page_key(key))
+            self._walked += 1
+            if self._verifies or not paged_bytes(self._record_of(key)):
+                due.append(key)
+            await pause(self._ports, 5 * _PAUSE_MS)
+        await self._collect(due, admitted=True)
+        return 0 if self._is_on() else None
 
     def _owner_from(self, start: bytes) -> bytes | None:
         """The storage key that owns the first page at or after the engine's key `start`."""
@@ -260,25 +273,26 @@ class PageCollector(Component):
 
     # --- The page logs ---
 
-    async def _empty_logs(self) -> None:
+    async def _empty_logs(self) -> float | None:
+        if not self._is_on():
+            return None
         logs = self._store.logs
-        await pause(self._ports, _PAUSE_MS)
-        while self._is_on():
-            logs.begin_round()
-            keys = list(logs.by_key)
-            for key in keys:
-                try:
-                    roots = self._held_roots(key) if self._is_on() else []
-                except StorageError:
-                    roots = list(logs.by_key[key].pages)  # The record cannot be read, so keep all its pages.
-                logs.seal(key, roots)
-                await self._pace(1)
-            await pause(self._ports, PAGES_KEPT_MS)
-            for key in keys:
-                try:
-                    await self._empty_log(key)
-                except StorageError as error:
-                    log.debug("the logged pages of %r are not stored now: %s", key, error)
+        logs.begin_round()
+        keys = list(logs.by_key)
+        for key in keys:
+            try:
+                roots = self._held_roots(key) if self._is_on() else []
+            except StorageError:
+                roots = list(logs.by_key[key].pages)  # The record cannot be read, so keep all its pages.
+            logs.seal(key, roots)
+            await self._pace(1)
+        await pause(self._ports, PAGES_KEPT_MS)
+        for key in keys:
+            try:
+                await self._empty_log(key)
+            except StorageError as error:
+                self._log_task.record_error(error)
+        return 0 if self._is_on() else None
 
     async def _empty_log(self, key: bytes) -> None:
         logs = self._store.logs

@@ -56,6 +56,8 @@ async def health_answered(address: str, tls: ClientTls | None, doing: Callable[[
     scheduler = LoopScheduler(asyncio.get_running_loop())
     store = cast(Store, _NoStore(doing))
     http = HttpServer(store, SystemClock(), scheduler, connections_max=CONNECTIONS_MAX, routes=_ROUTES)
+    if tls is not None:
+        tls.follow_files(http.tasks)
     with bind(address, "HTTP client") as listener:
         server = await open_port("http", listener, http, CONNECTIONS_MAX, tls, store.count)
         try:

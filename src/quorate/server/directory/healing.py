@@ -15,9 +15,11 @@ import logging
 import shutil
 import time
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
+from quorate.adapters.runtime.threads import in_thread
 from quorate.adapters.storage.directory_check import broken_files, put_back
 from quorate.adapters.storage.failures import open_error
 from quorate.adapters.storage.log_sync import Deliver
@@ -39,7 +41,7 @@ from quorate.dynamo.ring.view import BucketView
 from quorate.metadata.current_ring import LEDGER_KEY
 from quorate.node.node import Node
 
-CHECK_INTERVAL_S: Final = 1.0
+CHECK_INTERVAL_MS: Final = 1_000
 REBUILDS_MAX: Final = 5
 """The most rebuilds within `REBUILDS_PERIOD_S`. A disk that needs more is failing, and restarts would hide that."""
 REBUILDS_PERIOD_S: Final = 3_600
@@ -108,17 +110,19 @@ class StoreHealing:
             )
         note.unlink(missing_ok=True)
 
-    async def watch(self, node: Node, engine: RocksDbEngine, stopping: asyncio.Event) -> None:
-        """Report damage, and set `stopping` to have it healed. Run as a task once the node has started."""
+    def watch(self, node: Node, engine: RocksDbEngine, stopping: asyncio.Event) -> None:
+        """Add the task that reports damage, and sets `stopping` to have it healed. The node must have started."""
         damage, bootstrapping = node.storage.records.damage, bool(node.bootstrap.partitions)
         before = ""
-        while True:
+
+        async def check() -> float | None:
+            nonlocal before
             found = ""
             # If the whole directory is gone or failing, the node's own disk check puts it into read-only mode.
             with suppress(StorageError, OSError):
                 found = await self._damage(engine)
             if stopping.is_set():
-                return
+                return None
             self._check_rate()
             if found:
                 damage.notice = self._damage_notice(found)
@@ -128,20 +132,22 @@ class StoreHealing:
                 elif not self._obstacle:
                     self.found = found
                     stopping.set()
-                    return
+                    return None
             else:
                 damage.notice = await self._look_at_kept(node, bootstrapping)
             before = found
-            await asyncio.sleep(CHECK_INTERVAL_S)
+            return CHECK_INTERVAL_MS
+
+        node.ports.tasks.add("store-files", check, 0)
 
     async def _damage(self, engine: RocksDbEngine) -> str:
         database, tables = self._path / DATABASE_NAME, engine.tables()
-        broken = await asyncio.to_thread(broken_files, database, tables)
+        broken = await in_thread(broken_files, database, tables)
         engine.check_place()
         for name in broken:
             if name in tables and name not in engine.tables():
                 continue  # A compaction has replaced this file since it was listed.
-            if name not in tables or not await asyncio.to_thread(put_back, database / name):
+            if name not in tables or not await in_thread(put_back, database / name):
                 return f"{name} is missing or cut off"
             log.error("%s was deleted, and has been written again from the open file", database / name)
         return engine.damage
@@ -153,7 +159,7 @@ class StoreHealing:
 
     async def _look_at_kept(self, node: Node, bootstrapping: bool) -> str:
         """Remove the kept damaged files once they are no longer needed. Return the notice for `quorate status`."""
-        if await asyncio.to_thread(self._kept.exists):
+        if await in_thread(self._kept.exists):
             if node.bootstrap.partitions or not node.serves:
                 return "the store was damaged and has been rebuilt. The node is being filled from the other replicas"
             if not bootstrapping or node.bootstrap.without_source or not _all_are_replicated(node):
@@ -161,7 +167,7 @@ class StoreHealing:
                     "the store was damaged and has been rebuilt, but keys without another intact replica may be lost. "
                     f"Restore them with `quorate restore --merge`, then delete {self._kept}"
                 )
-            await asyncio.to_thread(shutil.rmtree, self._kept, ignore_errors=True)
+            await in_thread(partial(shutil.rmtree, self._kept, ignore_errors=True))
             log.info("the store has healed, and its damaged files were removed")
         node.storage.records.damage.lost_ranges = []
         return ""

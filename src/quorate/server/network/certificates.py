@@ -6,7 +6,6 @@ certificate. Open connections always keep theirs.
 
 from __future__ import annotations
 
-import asyncio
 import ipaddress
 import logging
 import ssl
@@ -17,10 +16,12 @@ from typing import Final, NamedTuple
 
 from cryptography import x509
 
+from quorate.adapters.runtime.threads import in_thread
 from quorate.adapters.transport.tls import CertificateFiles, PeerTls, make_tls
 from quorate.api.http_server import HttpServer
 from quorate.api.resp.server import RespServer
 from quorate.base.errors import StartupError
+from quorate.base.tasks import Tasks
 from quorate.net.address import split_address
 from quorate.server.addresses import is_loopback
 from quorate.server.configuration import NodeConfiguration
@@ -30,7 +31,7 @@ from quorate.server.settings.reloading import Reloading
 EXPIRES_SOON_S: Final = 7 * 86_400
 """The node warns about a certificate that expires within this time."""
 _WARNING_INTERVAL_S: Final = 86_400
-CHECK_INTERVAL_S: Final = 5.0
+CHECK_INTERVAL_MS: Final = 5_000
 
 log = logging.getLogger("quorate.server")
 
@@ -142,7 +143,6 @@ class ClientTls:
         self.certificate = read_certificate(configuration)
         """The most recent certificate that was usable."""
         self._warned_s = 0.0
-        self._following: asyncio.Task[None] | None = None
 
     @classmethod
     def configured(cls, configuration: NodeConfiguration) -> ClientTls | None:
@@ -203,17 +203,15 @@ class ClientTls:
         self._warned_s = 0.0
         log.info("new connections use the new certificate: %s", found.validity())
 
-    def follow_files(self) -> None:
+    def follow_files(self, tasks: Tasks) -> None:
         """Start a task that reloads changed certificate files, and warns before the certificate expires."""
-        if self._following is None:
-            # The task is never cancelled, and ends with the event loop.
-            self._following = asyncio.create_task(self._follow())
+        tasks.add("client-certificate", self._follow, 0)
 
-    async def _follow(self) -> None:
-        while True:
-            self._warn()
-            if await self._files.changed():
-                self.reload()
+    async def _follow(self) -> float:
+        self._warn()
+        if await self._files.changed():
+            self.reload()
+        return CHECK_INTERVAL_MS
 
     def _warn(self) -> None:
         now_s, certificate = time.time(), self.certificate
@@ -256,10 +254,14 @@ class PeerCertificate:
         self.use(found)
         log.info("new connections with other nodes use the new certificate")
 
-    async def follow_files(self) -> None:
-        while self._configuration.peer_certificate:
-            if await self._files.changed():
-                self.reload()
+    def follow_files(self, tasks: Tasks) -> None:
+        if self._configuration.peer_certificate:
+            tasks.add("peer-certificate", self._follow, CHECK_INTERVAL_MS)
+
+    async def _follow(self) -> float:
+        if await self._files.changed():
+            self.reload()
+        return CHECK_INTERVAL_MS
 
 
 class WatchedFiles:
@@ -277,11 +279,9 @@ class WatchedFiles:
         self._read = self._versions()
 
     async def changed(self) -> bool:
-        """Wait for one interval. Return True if the files have changed since they were read, but not during this
-        interval."""
-        await asyncio.sleep(CHECK_INTERVAL_S)
+        """Return True if the files have changed since they were read, but not since the previous call."""
         # Use a thread, because a network file system may hang.
-        before, self._seen = self._seen, await asyncio.to_thread(self._versions)
+        before, self._seen = self._seen, await in_thread(self._versions)
         return self._seen == before != self._read
 
     def _versions(self) -> list[tuple[int, int, int] | None]:

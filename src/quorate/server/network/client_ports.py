@@ -54,7 +54,6 @@ async def open_port(
     """Serve the clients that connect to `listener`. At most `backlog` of them can be waiting to be served."""
     if tls is None:
         return await asyncio.get_running_loop().create_server(make_protocol, sock=listener, backlog=backlog)
-    tls.follow_files()
     return TlsPort(
         listener,
         make_protocol,

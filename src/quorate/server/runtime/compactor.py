@@ -5,7 +5,6 @@ The event loop and the thread share only attributes that one side assigns and th
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import threading
 import time
@@ -33,7 +32,7 @@ STOP_TIMEOUT_S: Final = 60.0
 AFTER_FAILURE_S: Final = 300.0
 
 log = logging.getLogger("quorate.storage")
-CHECK_INTERVAL_S: Final = 0.1
+CHECK_INTERVAL_MS: Final = 100
 SLOW_TRANSFERS_AT: Final = 0.4
 """At this share of the backlog that makes RocksDB block, the node slows down background transfers."""
 SLOW_DOWN_AT: Final = 0.55
@@ -167,11 +166,10 @@ def limit_writes(node: Node, backlog: float) -> None:
         log.info("the disk has caught up; accepting writes")
 
 
-async def follow_backlog(node: Node, backlog: Callable[[], float]) -> None:
-    """Throttle the node's writes according to `backlog()`. Run it as a task while the store is open.
+def follow_backlog(node: Node, backlog: Callable[[], float]) -> float:
+    """Throttle the node's writes according to `backlog()`. This is the step of a task.
 
     If RocksDB throttled them itself, it would block the event loop, and with it all reads and probes.
     """
-    while True:
-        limit_writes(node, backlog())
-        await asyncio.sleep(CHECK_INTERVAL_S)
+    limit_writes(node, backlog())
+    return CHECK_INTERVAL_MS

@@ -1,21 +1,27 @@
 """Measures the lag of the event loop, and keeps a node's last hour of figures and log lines for the dashboard."""
 
 from __future__ import annotations
-
-import asyncio
-import logging
-import time
 from collections import deque
 from collections.abc import Callable
-from typing import Final, NamedTuple
-
 from quorate._platform import resident_bytes
 from quorate.base.errors import StorageError
-from quorate.base.measures import LatencyHistogram, quantile_ms
-from quorate.interface.reports.activity import EVENTS_MAX, POINTS_MAX, STEP_MS, Event, LastBackup, NodeHistory, Point
+from quorate.base.measures import LatencyHistogram
+from quorate.base.measures import quantile_ms
+from quorate.base.node_ports import Ports
+from quorate.interface.reports.activity import EVENTS_MAX
+from quorate.interface.reports.activity import Event
+from quorate.interface.reports.activity import LastBackup
+from quorate.interface.reports.activity import NodeHistory
+from quorate.interface.reports.activity import POINTS_MAX
+from quorate.interface.reports.activity import Point
+from quorate.interface.reports.activity import STEP_MS
 from quorate.interface.reports.command_log import CommandLog
 from quorate.node.admin.reports.activity_survey import ActivityReports
 from quorate.node.node import Node
+from typing import Final
+from typing import NamedTuple
+import logging
+import time
 
 EVENT_CHARACTERS_MAX: Final = 500
 _FAILURES: Final = ("unavailable", "overloaded", "unknown")
@@ -60,26 +66,22 @@ class Recorder:
         self._totals = self._read_totals()
         self.reports = ActivityReports(node.coordinator, log, self._history)
         logging.getLogger("quorate").addHandler(self._events)
-        self._schedule()
+        node.ports.tasks.add("history", self._step, self._plan_next())
 
     def stop(self) -> None:
-        self._timer.cancel()
-        self.reports.stop()
         logging.getLogger("quorate").removeHandler(self._events)
 
     def _history(self, since_ms: int) -> NodeHistory:
         events = [event for event in self._events.events.copy() if event.unix_ms >= since_ms]
         return NodeHistory([point for point in self._points if point.unix_ms >= since_ms], events, self._last_backup())
 
-    def _schedule(self) -> None:
-        """Schedule the next measurement. All nodes use the same wall-clock times, so that their figures can be
-        added."""
+    def _plan_next(self) -> float:
+        """Return the delay of the next measurement. All nodes use the same wall-clock times, so figures add up."""
         now_ms = self._node.ports.clock.wall_ms()
-        due_ms = (now_ms + STEP_MS + STEP_MS // 10) // STEP_MS * STEP_MS
-        self._timer = self._node.ports.scheduler.call_later(due_ms - now_ms, lambda: self._step(due_ms))
+        self._due_ms = (now_ms + STEP_MS + STEP_MS // 10) // STEP_MS * STEP_MS
+        return self._due_ms - now_ms
 
-    def _step(self, unix_ms: int) -> None:
-        self._schedule()
+    def _step(self) -> float:
         self.reports.end_period()
         before, now = self._totals, self._read_totals()
         self._totals = now
@@ -91,7 +93,7 @@ class Recorder:
         except StorageError:
             data_bytes = 0
         point = Point(
-            unix_ms,
+            self._due_ms,
             round((now.gets - before.gets) / seconds, 1),
             round((now.puts - before.puts) / seconds, 1),
             round((now.failures - before.failures) / seconds, 1),
@@ -105,6 +107,7 @@ class Recorder:
             round((now.processor_s - before.processor_s) / seconds, 3),
         )
         self._points.append(point)
+        return self._plan_next()
 
     def _read_totals(self) -> _Totals:
         measures = self._node.measures
@@ -119,23 +122,20 @@ class Recorder:
         )
 
 
-INTERVAL_S = 0.1
+LAG_INTERVAL_MS = 100
 
 
 class LoopLag:
     """Sets a timer ten times a second, and records how late the event loop runs it."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, ports: Ports) -> None:
         self.histogram = LatencyHistogram()
-        self._loop = loop
-        self._due_s = loop.time() + INTERVAL_S
-        self._timer = loop.call_at(self._due_s, self._tick)
+        self._clock = ports.clock
+        self._due_ms = ports.clock.monotonic_ms() + LAG_INTERVAL_MS
+        ports.tasks.add("event-loop-lag", self._tick, LAG_INTERVAL_MS)
 
-    def stop(self) -> None:
-        self._timer.cancel()
-
-    def _tick(self) -> None:
-        now_s = self._loop.time()
-        self.histogram.record(max(0.0, (now_s - self._due_s) * 1000))
-        self._due_s = now_s + INTERVAL_S
-        self._timer = self._loop.call_at(self._due_s, self._tick)
+    def _tick(self) -> float:
+        now_ms = self._clock.monotonic_ms()
+        self.histogram.record(max(0.0, now_ms - self._due_ms))
+        self._due_ms = now_ms + LAG_INTERVAL_MS
+        return LAG_INTERVAL_MS

@@ -56,7 +56,7 @@ def hints_are_forgotten_at_a_restart(patches: Patches) -> None:
 
 @mutant("Hints are delivered only when a replica connects.", ("hint",))
 def hints_wait_for_a_connection(patches: Patches) -> None:
-    patches.replace(Handoff, "start", lambda self: None)
+    patches.replace(Handoff, "_wake_all", lambda self: None)
 
 
 @mutant("A fallback counts towards w, but is sent nothing.", ("W",))

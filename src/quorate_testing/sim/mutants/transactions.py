@@ -136,7 +136,7 @@ def a_resolution_takes_any_intent(patches: Patches) -> None:
 
 @mutant("Only requests finish the transactions of a dead coordinator.", ("intent",), KILLED, WHY)
 def nothing_is_recovered_in_the_background(patches: Patches) -> None:
-    patches.replace(Recovery, "start", lambda self: None)
+    patches.replace(Recovery, "_look", lambda self: None)
 
 
 @mutant(

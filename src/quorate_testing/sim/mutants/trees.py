@@ -19,7 +19,7 @@ from quorate_testing.sim.options import SimOptions
 
 def stop_comparing(patches: Patches) -> None:
     """Keep all nodes from beginning exchanges."""
-    patches.replace(AntiEntropy, "start", lambda self: None)
+    patches.replace(AntiEntropy, "_exchange_if_due", lambda self: None)
     patches.replace(AntiEntropy, "wake", lambda self, peer: None)
 
 

@@ -75,7 +75,7 @@ def test_much_that_differs_is_followed_up_at_once() -> None:
 def test_a_stopped_or_fenced_node_begins_nothing() -> None:
     cluster = SmallCluster(anti_entropy=True)
     cluster.nodes[1].on_disk_failed(StorageError("Input/output error"))
-    cluster.nodes[2].anti_entropy.stop()
+    cluster.nodes[2].ports.tasks["anti-entropy"].stop()
     cluster.nodes[3].stop()
     cluster.sent.clear()
     cluster.world.run(60_000)
@@ -163,14 +163,12 @@ def test_repair_without_a_peer_says_that_it_is_not_complete() -> None:
 def test_repair_waits_for_a_peer_that_is_making_its_trees_anew() -> None:
     cluster = SmallCluster(size=2)
     trees = cluster.nodes[2].storage.trees
-    trees._walking = True
+    trees._task.wake(6_000)  # This delays the rebuild.
     trees.rebuild(3)
     cluster.nodes[1].repair(b"", lambda result: None)
     cluster.world.run(5_000)
     document = cluster.call(cluster.nodes[1].repair_status).document
     assert document["state"] == "comparing"
-    trees._walking = False
-    trees._walk_soon()
     cluster.world.run(5_000)
     document = cluster.call(cluster.nodes[1].repair_status).document
     assert document["complete"]
@@ -211,7 +209,7 @@ def test_a_fenced_node_refuses_to_repair() -> None:
 
 def test_a_node_that_is_fenced_during_its_repair_says_so() -> None:
     cluster = SmallCluster()
-    cluster.nodes[1].storage.trees._walking = True
+    cluster.nodes[1].ports.tasks["merkle-trees"].stop()
     cluster.nodes[1].repair(b"", lambda result: None)
     cluster.nodes[1].on_disk_failed(StorageError("Input/output error"))
     cluster.world.run(1_000)

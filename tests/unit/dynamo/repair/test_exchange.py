@@ -261,7 +261,7 @@ def test_a_tree_that_is_being_made_anew_is_not_compared_on_either_side() -> None
     for node, peer in ((1, 2), (2, 1)):
         cluster = diverged(seed=4, count=20)
         trees = cluster.nodes[1].storage.trees
-        trees._walking = True  # Nothing walks: the tree stays as it is.
+        cluster.nodes[1].ports.tasks["merkle-trees"].stop()  # Nothing walks: the tree stays as it is.
         trees.rebuild(2)
         figures = exchange(cluster, node, peer)
         assert (figures.unhashed, figures.compared, figures.complete) == (1, 3, False)

@@ -347,7 +347,7 @@ def interrupted(interrupt: Callable[[SmallCluster], None]) -> tuple[SmallCluster
 
 
 def test_a_node_that_stops_sends_no_more() -> None:
-    _, reason = interrupted(lambda cluster: cluster.nodes[1].anti_entropy.stop())
+    _, reason = interrupted(lambda cluster: cluster.nodes[1].ports.tasks.stop())
     assert reason == "this node stops"
 
 

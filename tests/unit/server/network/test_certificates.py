@@ -12,8 +12,10 @@ from unittest.mock import MagicMock
 import pytest
 from msgspec.structs import replace
 
+from quorate.adapters.runtime.system import LoopScheduler, SystemClock
 from quorate.adapters.transport.tls import PeerTls
 from quorate.base.errors import StartupError
+from quorate.base.tasks import Tasks
 from quorate.server.configuration import NodeConfiguration, check_configuration, clear_text_warning
 from quorate.server.network import certificates
 from quorate.server.network.certificates import ClientTls, PeerCertificate, read_certificate
@@ -133,7 +135,7 @@ def test_passwords_in_clear_text_are_a_warning() -> None:
 def test_a_replaced_peer_certificate_is_used_without_a_signal(
     authority: Authority, configuration: NodeConfiguration, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(certificates, "CHECK_INTERVAL_S", 0.001)
+    monkeypatch.setattr(certificates, "CHECK_INTERVAL_MS", 1)
     path = configuration.tls_certificate
     peer = PeerCertificate(
         NodeConfiguration(peer_certificate=path, peer_key=path, peer_authority=str(tmp_path / "ca.pem"))
@@ -146,10 +148,12 @@ def test_a_replaced_peer_certificate_is_used_without_a_signal(
     async def renewed() -> PeerTls:
         used: asyncio.Queue[PeerTls] = asyncio.Queue()
         peer.use = used.put_nowait
-        following = asyncio.create_task(peer.follow_files())
+        tasks = Tasks(SystemClock(), LoopScheduler(asyncio.get_running_loop()))
+        peer.follow_files(tasks)
+        tasks.start()
         authority.issue(Path(path), "n1", expires_in_s=90 * DAY_S)
         found = await asyncio.wait_for(used.get(), 60)
-        following.cancel()
+        tasks.stop()
         return found
 
     valid_s = asyncio.run(renewed()).valid_s

@@ -149,6 +149,8 @@ class Incarnations(Component):
         """True if the previous check found no sign that this store was restored. Voting needs two such checks in a
         row."""
         self._recent = stored.recent
+        node.ports.tasks.add("incarnations", self._look, LOOK_INTERVAL_MS)
+        node.ports.tasks.add("restored-disk-check", self._look_at_votes, SETTLED_MS)
         self._save()
 
     @property
@@ -156,14 +158,13 @@ class Incarnations(Component):
         return self._incarnations[-1]
 
     def start(self) -> None:
-        """Start the periodic checks. If this store may have been restored, serve after `PATIENCE_MS` at the latest."""
-        self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._look)
+        """Check whether this store may have been restored. If so, serve after `PATIENCE_MS` at the latest."""
         self._look_at_actors()
         self._look_at_votes()
         if self._rings.doubted:
             self._ports.scheduler.call_later(PATIENCE_MS, self._serve)
 
-    def stop(self) -> None:
+    def save(self) -> None:
         """Save the record of incarnations at shutdown, with the latest message counts and durations."""
         self._note(always=True)
 
@@ -254,10 +255,10 @@ class Incarnations(Component):
         if 2 * sum(self._attested.get(number, False) for number in others) > len(others):
             self._storage.epochs.vouch()
 
-    def _look_at_votes(self) -> None:
+    def _look_at_votes(self) -> float | None:
         """Let this node vote again if, in two checks in a row, enough members knew of no later incarnation."""
         if not self._rings.doubted:
-            return
+            return None
         voters = self._rings.chain.ring.voters
         others = [number for number in voters if number != self._ports.number]
         attesting = [number for number in others if self._attested.get(number, False)]
@@ -265,9 +266,9 @@ class Incarnations(Component):
         enough = len(attesting) == len(others) or witnesses >= majority(voters)
         if enough and self._votes_attested:
             self._rings.trust()
-            return
+            return None
         self._votes_attested = enough
-        self._ports.scheduler.call_later(SETTLED_MS, self._look_at_votes)
+        return SETTLED_MS
 
     def _set_back(self, member: int, met: list[int]) -> None:
         """Handle proof that this store was restored from an older copy.
@@ -329,12 +330,12 @@ class Incarnations(Component):
             return known.frames
         return known.frames + self._ports.transport.exchanged(member)[1] - known.received
 
-    def _look(self) -> None:
+    def _look(self) -> float:
         """Periodically check whether this process was suspended, and save the record of incarnations if that is due."""
-        self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._look)
         self._check_clocks()
         self._looks += 1
         self._note(always=self._looks % LOOKS_PER_SAVE == 0)
+        return LOOK_INTERVAL_MS
 
     def _check_clocks(self) -> None:
         """If this process was suspended or its clock has jumped, forget since when it has been in contact with each

@@ -14,16 +14,14 @@ It does not wait for records that may hold half a transaction, which it must kee
 """
 
 from __future__ import annotations
-
-import logging
 from collections.abc import Callable
-from typing import Final
-
 from quorate.base.limits import RING_POLL_INTERVAL_MS
-from quorate.dynamo.ring.transition import Stage, Transition
-from quorate.net.waits import pause, run
+from quorate.dynamo.ring.transition import Stage
+from quorate.dynamo.ring.transition import Transition
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
+from typing import Final
+import logging
 
 log = logging.getLogger(__name__)
 
@@ -45,17 +43,19 @@ class Departure(Component):
         self._took_part = False
         """True if this node took part in the plan that removes it, so that its records have been copied."""
         self.ended = False
+        self._began_ms = self._progressed_ms = 0.0
+        self._handed_over = 0
+        self._task = node.ports.tasks.add(
+            "departure", self._leave, progress=lambda: f"records handed over: {self._handed_over:,}"
+        )
 
     def on_ring(self) -> None:
         """Begin the departure if the new ring no longer contains this node."""
         plan, me = self._view.ring.transition, self._ports.number
         if self._view.is_member:
             self._took_part = plan is not None and (me in plan.joining or self._is_succeeded(plan))
-        elif not self._leaving and self._view.serves:
-            self._leaving = True
-            run(self._leave())
-        elif not self._leaving:
-            self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self.on_ring)
+        else:
+            self._task.wake()
 
     def _is_succeeded(self, plan: Transition) -> bool:
         """True if `plan` removes this node, and has already copied its data to other members of its region."""
@@ -63,22 +63,25 @@ class Departure(Component):
         moved = plan.stage == Stage.READ_NEW and me in plan.leaving and me not in plan.stopped
         return moved and any(member.region == self._view.region for member in plan.after.members)
 
-    async def _leave(self) -> None:
-        version, hints = self._view.version, self._storage.hints
-        log.warning("this node has left the cluster (ring version %d); it hands over its hints and stops", version)
-        began_ms = progressed_ms = self._ports.clock.monotonic_ms()
-        handed_over = 0
-        while True:
-            # Ask for newer rings, because this node is no longer a member and is not told of them.
-            for number in filter(self._peers.connected, self._view.other_numbers):
-                self._rings.ask(number)
-            now_ms, count = self._ports.clock.monotonic_ms(), self._ports.counters.get("strays_handed_over", 0)
-            if count != handed_over or hints.by_replica:
-                handed_over, progressed_ms = count, now_ms
-            given = not self.left() or (self._took_part and now_ms - progressed_ms >= STALLED_MS)
-            is_busy = hints.by_replica or hints.in_memory or self._load.in_flight
-            if given and not is_busy and now_ms - began_ms >= LINGER_MIN_MS:
-                break
-            await pause(self._ports, CHECK_INTERVAL_MS)
+    def _leave(self) -> float | None:
+        version, hints, now_ms = self._view.version, self._storage.hints, self._ports.clock.monotonic_ms()
+        if self.ended or (self._view.is_member and not self._leaving):
+            return None
+        if not self._leaving:
+            if not self._view.serves:
+                return CHECK_INTERVAL_MS
+            log.warning("this node has left the cluster (ring version %d); it hands over its hints and stops", version)
+            self._leaving, self._began_ms, self._progressed_ms = True, now_ms, now_ms
+        # Ask for newer rings, because this node is no longer a member and is not told of them.
+        for number in filter(self._peers.connected, self._view.other_numbers):
+            self._rings.ask(number)
+        count = self._ports.counters.get("strays_handed_over", 0)
+        if count != self._handed_over or hints.by_replica:
+            self._handed_over, self._progressed_ms = count, now_ms
+        given = not self.left() or (self._took_part and now_ms - self._progressed_ms >= STALLED_MS)
+        is_busy = hints.by_replica or hints.in_memory or self._load.in_flight
+        if not given or is_busy or now_ms - self._began_ms < LINGER_MIN_MS:
+            return CHECK_INTERVAL_MS
         self.ended = True
         self._on_departed()
+        return None

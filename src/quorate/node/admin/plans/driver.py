@@ -17,29 +17,30 @@ the next stage (`node.consistent.transactions.emptied_check`).
 """
 
 from __future__ import annotations
-
-import logging
-import math
-from collections.abc import Callable, Coroutine
-from typing import Any, Final
-
+from collections.abc import Callable
 from msgspec.structs import replace
-
 from quorate.base.errors import CallerError
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.ring.transition import Stage
 from quorate.metadata.contents import ClusterMetadata
-from quorate.metadata.messages import StandingAsk, StandingReply
-from quorate.metadata.plans.advance import Waiting, may_advance, readers_away
-from quorate.metadata.plans.succession import advanced, taken_back
-from quorate.net.waits import run
+from quorate.metadata.messages import StandingAsk
+from quorate.metadata.messages import StandingReply
+from quorate.metadata.plans.advance import Waiting
+from quorate.metadata.plans.advance import may_advance
+from quorate.metadata.plans.advance import readers_away
+from quorate.metadata.plans.succession import advanced
+from quorate.metadata.plans.succession import taken_back
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
 from quorate.node.common.ring.obstacles import blocked_by
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
+from typing import Any
+from typing import Final
+import logging
+import math
 
 log = logging.getLogger(__name__)
 
@@ -85,7 +86,6 @@ class PlanDriver(Component):
         """The members that vetoed the next stage when this node last asked."""
         self._may_since_ms: float | None = None
         """The monotonic time since which gossip has suggested that the next stage may begin, or None if it does not."""
-        self._busy = False
         self._plan = ""
         self._plan_since_ms = 0.0
         self._blocked: list[str] = []
@@ -95,13 +95,10 @@ class PlanDriver(Component):
         self._all_usable_ms = 0.0
         """When a check last found that no unreachable member blocks a change of a bucket's `conflicts` mode. The change
         is aborted `CONVERSION_PATIENCE_MS` later."""
-        self._soon = False
+        self._task = node.ports.tasks.add("plan-driver", self._tick, 0)
         self._reported: dict[int, StandingReply] = {}
         """The members' latest reports on the current plan."""
         node.peers.dispatch.register({StandingAsk: self._on_ask, StandingReply: self._on_standing})
-
-    def start(self) -> None:
-        self._tick()
 
     def on_ring(self) -> None:
         """Report this node's progress after it has switched to a newer ring, since that ring may begin a new stage."""
@@ -120,7 +117,7 @@ class PlanDriver(Component):
         """Send this node's progress to the first reachable voter."""
         first = next((voter for voter in sorted(self._rings.chain.ring.voters) if self._peers.usable(voter)), 0)
         if first == self._ports.number:
-            self._look_soon()
+            self._task.hurry(LOOK_SOON_MS)
         elif first:
             self._ports.transport.send(first, self._standing(UNASKED))
 
@@ -130,7 +127,7 @@ class PlanDriver(Component):
             self._peers.dispatch.on_reply(member, message, age_ms)
         elif member in self._view.names:
             self._reported[member] = message
-            self._look_soon()
+            self._task.hurry(LOOK_SOON_MS)
 
     def obstacles(self) -> list[str]:
         """Return advice for the operator about the unreachable members that block the current plan."""
@@ -192,40 +189,18 @@ class PlanDriver(Component):
             return waiting or Waiting("handover", voters, len(voters), 0)
         return waiting
 
-    def _tick(self) -> None:
-        self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._tick)
-        self._look()
+    async def _tick(self) -> float:
+        await self._look()
+        return LOOK_INTERVAL_MS
 
-    def _look_soon(self) -> None:
-        if not self._soon:
-            self._soon = True
-            self._ports.scheduler.call_later(LOOK_SOON_MS, self._looked_for)
-
-    def _looked_for(self) -> None:
-        # A busy driver skips the check below. Leave `_soon` set in that case, so that `_rest` repeats the check.
-        self._soon = self._busy
-        self._look()
-
-    def _work(self, step: Coroutine[Any, Any, None]) -> None:
-        self._busy = True
-        run(step, lambda _: self._rest())
-
-    def _rest(self) -> None:
-        """Mark the driver as idle after asking the members or proposing, and schedule any check that it had to skip."""
-        self._busy = False
-        self._may_since_ms = None
-        if self._soon:
-            self._soon = False
-            self._look_soon()
-
-    def _look(self) -> None:
+    async def _look(self) -> None:
         age_ms, now_ms = self._plan_age_ms(), self._ports.clock.monotonic_ms()
         away = self._peers.unusable() if self._view.converting is not None else []
         if not away:
             self._all_usable_ms = now_ms
         voters = sorted(self._rings.chain.ring.voters)
         may_drive = self._view.serves and self._ports.number in voters
-        if self._view.ring.transition is None or self._busy or not may_drive:
+        if self._view.ring.transition is None or not may_drive:
             self._may_since_ms = None
             return
         usable = [member for member in voters if self._peers.usable(member)]
@@ -236,9 +211,9 @@ class PlanDriver(Component):
             self._log_obstacles()
             if waiting.what == "connection" and age_ms >= CONNECT_TIMEOUT_MS + rank * RANK_DELAY_MS:
                 why = f"did not connect within {CONNECT_TIMEOUT_MS / 1000:.0f} s. Start it and run `quorate join` again"
-                self._work(self._take_back(Stage.CONNECT, list(waiting.members), why))
+                await self._take_back(Stage.CONNECT, list(waiting.members), why)
             elif away and now_ms - self._all_usable_ms >= CONVERSION_PATIENCE_MS + rank * RANK_DELAY_MS:
-                self._work(self._take_back(Stage.READ_OLD, away, "did not answer. Start it and change conflicts again"))
+                await self._take_back(Stage.READ_OLD, away, "did not answer. Start it and change conflicts again")
             return
         if self._may_since_ms is None:
             self._may_since_ms = now_ms
@@ -247,7 +222,8 @@ class PlanDriver(Component):
             # Wait for unreachable leaving members before the plan ends and removes them: they may still hold hints.
             return
         if waited_ms >= rank * RANK_DELAY_MS:
-            self._work(self._advance())
+            await self._advance()
+            self._may_since_ms = None
 
     def _log_obstacles(self) -> None:
         """Log the unreachable members that block the plan, once that list has been unchanged for a while."""

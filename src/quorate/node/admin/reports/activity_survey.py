@@ -48,9 +48,6 @@ class ActivityReports(Component):
         self._load.traffic.end_period(self._ports.clock.monotonic_ms())
         run(self._large_keys.check_grown())
 
-    def stop(self) -> None:
-        self._large_keys.stop()
-
     def top(self, reply: Callable[[TopDocument], None]) -> None:
         run(self._gather(TopDocument, True, 0), lambda parts: reply(merged_top(*parts)))
 

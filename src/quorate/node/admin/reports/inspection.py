@@ -125,6 +125,7 @@ class Inspection(Component):
             "background_rate_per_s": round(self._load.background.rate_per_s),
             "open_intents": sum(one.intent is not None for one in self._storage.registers.open.values()),
             "groups": self.groups(),
+            "tasks": msgspec.to_builtins(self._ports.tasks.report()),
             "counters": _with_earlier_names(self._ports.counters),
             **({"regions": regions} if regions else {}),
             **({"last_backup_s": self.last_backup_s} if self.last_backup_s else {}),

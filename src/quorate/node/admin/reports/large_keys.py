@@ -6,26 +6,31 @@ the partitions of which this node is the first reachable replica.
 """
 
 from __future__ import annotations
-
 from contextlib import suppress
 from itertools import groupby
-from typing import Final
-
-import msgspec
-
 from quorate.base.errors import StorageError
-from quorate.base.keyspace import bucket_name, bucket_of_storage_key, split_storage_key, storage_key
+from quorate.base.keyspace import bucket_name
+from quorate.base.keyspace import bucket_of_storage_key
+from quorate.base.keyspace import split_storage_key
+from quorate.base.keyspace import storage_key
 from quorate.base.limits import MIB
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import decode_record
-from quorate.interface.reports.activity import TOP_MAX, LargeKey, text_of
-from quorate.net.waits import pause, run, survive
+from quorate.interface.reports.activity import LargeKey
+from quorate.interface.reports.activity import TOP_MAX
+from quorate.interface.reports.activity import text_of
+from quorate.net.waits import pause
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.replica.streamer import Chunk, RangeStreamer, partition_range
+from quorate.replica.streamer import Chunk
+from quorate.replica.streamer import RangeStreamer
+from quorate.replica.streamer import partition_range
 from quorate.storage.envelope import unpack
-from quorate.values.key_summary import KeySummary, summary_of
+from quorate.values.key_summary import KeySummary
+from quorate.values.key_summary import summary_of
 from quorate.values.plain.results import got
+from typing import Final
+import msgspec
 
 CHUNK_PAUSE_MS: Final = 5
 SEARCH_VALID_MS: Final = 60_000
@@ -44,13 +49,10 @@ class LargeKeys(Component):
         self._floor_bytes = 0
         self._reach: list[int] = []
         self._streamer = RangeStreamer(node.parts)
-        self._searching = False
+        self._task = node.ports.tasks.add("large-keys", self._search, progress=lambda: f"{self.searched:.0%} searched")
         self._search_due_ms = self._check_due_ms = 0.0
         self.searched = 0.0
         """The share of the partitions that the current search, or the last one, has covered."""
-
-    def stop(self) -> None:
-        self._streamer.stop()
 
     async def largest(self) -> list[LargeKey]:
         """The largest keys that are known, with their present sizes. Begins a search if one is due."""
@@ -58,9 +60,10 @@ class LargeKeys(Component):
         # Search again early if the reachable members have changed, because they determine which partitions this node
         # covers.
         reach = [one for one in self._view.other_numbers if self._peers.usable(one)]
-        if not self._searching and self._view.serves and (now_ms >= self._search_due_ms or reach != self._reach):
+        if self._task.state == "idle" and self._view.serves and (now_ms >= self._search_due_ms or reach != self._reach):
             self._reach = reach
-            run(self._search())
+            self.searched = 0.0
+            self._task.wake()
         if now_ms >= self._check_due_ms:
             self._check_due_ms = now_ms + CHECK_VALID_MS
             await self.check_grown()
@@ -114,9 +117,9 @@ class LargeKeys(Component):
             self._floor_bytes = found.pop(min(found, key=lambda one: found[one].size_bytes)).size_bytes
 
     async def _search(self) -> None:
-        begun_ms, self._searching, self.searched = self._ports.clock.monotonic_ms(), True, 0.0
-        await survive(self._ports, self._search_partitions())
-        now_ms, self._searching = self._ports.clock.monotonic_ms(), False
+        begun_ms = self._ports.clock.monotonic_ms()
+        await self._search_partitions()
+        now_ms = self._ports.clock.monotonic_ms()
         self._search_due_ms = now_ms + max(SEARCH_VALID_MS, SEARCH_REST * (now_ms - begun_ms))
 
     async def _search_partitions(self) -> None:

@@ -33,11 +33,7 @@ class Clocks:
         """For each connected peer, its wall clock minus this node's monotonic clock."""
         self.notice = ""
         """A warning for `quorate status` if clocks differ, and no majority shows which is right."""
-
-    def start(self) -> None:
-        if interval_ms := self._ports.options.clock_check_interval_ms:
-            self._check()
-            self._ports.scheduler.call_later(interval_ms, self.start)
+        ports.tasks.add("clock-check", self._check, ports.options.clock_check_interval_ms or None)
 
     def on_time(self, member: int, wall_ms: int) -> None:
         """Record the wall clock that `member` has sent. 0 means that it has sent none."""
@@ -53,13 +49,14 @@ class Clocks:
     def on_disconnected(self, member: int) -> None:
         self._epochs_ms.pop(member, None)
 
-    def _check(self) -> None:
+    def _check(self) -> float:
         wrong, self.notice = self._judge()
         if wrong and not self._view.wrong_clock:
             log.error("not serving: %s", wrong)
         elif self._view.wrong_clock and not wrong:
             log.info("the clock agrees with those of the other hosts again")
         self._view.set_wrong_clock(wrong)
+        return self._ports.options.clock_check_interval_ms
 
     def _judge(self) -> tuple[str, str]:
         """Return (error, warning), each of which may be empty.

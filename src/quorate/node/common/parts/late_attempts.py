@@ -7,37 +7,37 @@ then until all members have twice reported that they hold no undelivered attempt
 """
 
 from __future__ import annotations
-
-import logging
 from collections.abc import Sequence
-from typing import Final, NamedTuple
-
 from quorate.base.errors import StorageError
-from quorate.base.limits import (
-    DEDUPLICATION_ANSWERS_MAX,
-    DEDUPLICATION_ASKED_MAX,
-    DEDUPLICATION_STEP_ROWS,
-    DEDUPLICATION_WAIT_MS,
-)
+from quorate.base.limits import DEDUPLICATION_ANSWERS_MAX
+from quorate.base.limits import DEDUPLICATION_ASKED_MAX
+from quorate.base.limits import DEDUPLICATION_STEP_ROWS
+from quorate.base.limits import DEDUPLICATION_WAIT_MS
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.load import Load
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record import Dot, Record, VersionVector, encode_record
+from quorate.dynamo.versions.record import Dot
+from quorate.dynamo.versions.record import Record
+from quorate.dynamo.versions.record import VersionVector
+from quorate.dynamo.versions.record import encode_record
 from quorate.metadata.view import NodeView
 from quorate.net.messages import Status
-from quorate.net.waits import admission, pause, run, survive
+from quorate.net.waits import admission
+from quorate.net.waits import pause
 from quorate.node.common.parts.messages import BacklogAsk
 from quorate.node.common.parts.peers import NodePeers
-from quorate.replica.retries.deduplication import attempts_in_doubt, covered
+from quorate.replica.retries.deduplication import attempts_in_doubt
+from quorate.replica.retries.deduplication import covered
 from quorate.replica.retries.deduplication_store import ENTRY_ROWS
-from quorate.replica.retries.messages import DeduplicationAsk, DeduplicationReply
+from quorate.replica.retries.messages import DeduplicationAsk
+from quorate.replica.retries.messages import DeduplicationReply
 from quorate.replica.storage import NodeStorage
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
-
-log = logging.getLogger(__name__)
+from typing import Final
+from typing import NamedTuple
 
 _PASS_INTERVAL_MS: Final = 500
 _BACKGROUND_MS: Final = 5_000
@@ -81,7 +81,11 @@ class LateAttempts:
         self._storage = storage
         self._answered: dict[bytes, tuple[Question, set[int]]] = {}
         """For each storage key, the last question about it and the members that have answered."""
-        self._has_new_keys = self._is_settling = self._stopped = False
+        self._has_new_keys = self._was_clear = False
+        self._missing_at_pass: list[int] = []
+        self._skipped_passes = 0
+        self._settle_task = ports.tasks.add("late-retries", self._settle_if_due)
+        ports.tasks.add("deduplication-cleanup", self._collect_if_clear, _COLLECT_INTERVAL_MS)
         self._lacks_answers = False
         """True if the last pass left keys for which some members have not answered."""
         storage.deduplication.on_key_in_doubt = self._on_key_in_doubt
@@ -93,15 +97,10 @@ class LateAttempts:
             }
         )
 
-    def start(self) -> None:
-        """Start the background tasks. Raises `StorageError`."""
-        run(self._collect_for_ever())
+    def load(self) -> None:
+        """Resume the checks of stored keys. Raises `StorageError`."""
         if self._storage.deduplication.keys_in_doubt(b"", 1):
             self._on_key_in_doubt()
-
-    def stop(self) -> None:
-        """Stop all access to the store."""
-        self._stopped = True
 
     def must_ask(self, key: bytes, record: Record) -> bool:
         """True if a request must call `ask` before it uses `record`, because a sibling may be a replaced attempt.
@@ -123,7 +122,7 @@ class LateAttempts:
         replies = await answers(
             peers, members, lambda number: DeduplicationAsk(number, key, question.operations), work_ms
         )
-        if self._stopped:
+        if self._ports.tasks.stopped:
             return False
         answered = self._members_that_answered(question)
         for member, reply in replies.items():
@@ -144,7 +143,7 @@ class LateAttempts:
         if not question.operations:
             return record, True
         is_complete = await self.ask(question, _BACKGROUND_MS)
-        if self._stopped:
+        if self._ports.tasks.stopped:
             return record, False
         record = self._storage.deduplication.applied(key, record, self._view.bucket_of(key).last_write_wins)
         left = question_about(key, record).operations
@@ -179,35 +178,27 @@ class LateAttempts:
 
     def _on_key_in_doubt(self) -> None:
         self._has_new_keys = True
-        if not self._is_settling:
-            self._is_settling = True
-            run(self._settle_all())
+        # Wait first: on a busy key, the next write usually removes the attempt, and then no member needs to be asked.
+        self._settle_task.wake(_PASS_INTERVAL_MS)
 
-    async def _settle_all(self) -> None:
-        missing, idle = self._missing(), 0
-        while (self._has_new_keys or self._lacks_answers) and self._may_write():
-            # Wait first: on a busy key, the next write usually removes the attempt, and then no member needs to be
-            # asked.
-            await pause(self._ports, _PASS_INTERVAL_MS)
-            idle += 1
-            if self._has_new_keys or not missing or missing != self._missing() or idle > _IDLE_PASSES:
-                self._has_new_keys, missing, idle = False, self._missing(), 0
-                await survive(self._ports, self._settle_pass())
-        self._is_settling = False
+    async def _settle_if_due(self) -> float | None:
+        missing = self._missing()
+        self._skipped_passes += 1
+        if self._has_new_keys or not missing or missing != self._missing_at_pass or self._skipped_passes > _IDLE_PASSES:
+            self._has_new_keys = False
+            self._missing_at_pass = []  # If the pass fails, its retry is not skipped.
+            await self._settle_pass()
+            self._missing_at_pass, self._skipped_passes = missing, 0
+        return _PASS_INTERVAL_MS if (self._has_new_keys or self._lacks_answers) and self._may_write() else None
 
     async def _settle_pass(self) -> None:
         start, lacks_answers = b"", False
-        try:
-            while self._may_write() and (
-                keys := self._storage.deduplication.keys_in_doubt(start, DEDUPLICATION_STEP_ROWS)
-            ):
-                start = keys[-1] + b"\0"
-                for key in keys:
-                    lacks_answers |= not (self._may_write() and await self._settle(key))
-                    await admission(self._ports, self._load.background, 1)
-                    await pause(self._ports, 0)
-        except StorageError as error:
-            log.error("cannot look for retries that were replaced: %s", error)
+        while self._may_write() and (keys := self._storage.deduplication.keys_in_doubt(start, DEDUPLICATION_STEP_ROWS)):
+            start = keys[-1] + b"\0"
+            for key in keys:
+                lacks_answers |= not (self._may_write() and await self._settle(key))
+                await admission(self._ports, self._load.background, 1)
+                await pause(self._ports, 0)
         self._lacks_answers = lacks_answers
 
     async def _settle(self, key: bytes) -> bool:
@@ -232,23 +223,19 @@ class LateAttempts:
         return is_complete
 
     def _may_write(self) -> bool:
-        return not self._stopped and not self._read_only_mode.broken
+        return not self._read_only_mode.broken
 
     # The background task that removes old entries.
 
-    async def _collect_for_ever(self) -> None:
-        was_clear = False
-        while self._may_write():
-            await pause(self._ports, _COLLECT_INTERVAL_MS)
-            try:
-                is_clear = (
-                    self._may_write() and not self._storage.deduplication.is_empty() and await self._all_are_clear()
-                )
-                if is_clear and was_clear:
-                    await self._collect()
-                was_clear = is_clear
-            except StorageError as error:
-                log.error("cannot remove the ids of old writes: %s", error)
+    async def _collect_if_clear(self) -> float | None:
+        if not self._may_write():
+            return None
+        was_clear, self._was_clear = self._was_clear, False
+        if not self._storage.deduplication.is_empty() and await self._all_are_clear():
+            if was_clear:
+                await self._collect()
+            self._was_clear = True
+        return _COLLECT_INTERVAL_MS
 
     async def _all_are_clear(self) -> bool:
         members = self._view.other_numbers

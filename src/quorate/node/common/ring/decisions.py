@@ -84,9 +84,7 @@ class RingDecisions(Component):
         self._attempt = 0
         self._unfinished: RingValue | None = None
         self._unfinished_since_ms = 0.0
-
-    def start(self) -> None:
-        self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._look_for_unfinished)
+        node.ports.tasks.add("unfinished-ring-votes", self._tick, CHECK_INTERVAL_MS)
 
     # --- proposing ---
 
@@ -349,8 +347,11 @@ class RingDecisions(Component):
 
     # --- what others have left unfinished ---
 
+    def _tick(self) -> float:
+        self._look_for_unfinished()
+        return CHECK_INTERVAL_MS
+
     def _look_for_unfinished(self) -> None:
-        self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._look_for_unfinished)
         unfinished = self._chain.unfinished
         now_ms = self._ports.clock.monotonic_ms()
         if unfinished is None or unfinished != self._unfinished:

@@ -46,6 +46,7 @@ class VoterRecovery(Component):
         self._began_ms = 0.0
         self._asking = False
         self._warned = False
+        self._task = node.ports.tasks.add("ring-vote-recovery", self._ask)
 
     def start(self) -> None:
         """Start asking the other voters, if this node has lost the record of its votes.
@@ -56,6 +57,7 @@ class VoterRecovery(Component):
         if not self._asking and self._rings.chain.is_recovering:
             self._asking = True
             self._began_ms = self._ports.clock.monotonic_ms()
+            self._task.wake(ASK_INTERVAL_MS)
             self._ask()
 
     def on_connected(self) -> None:
@@ -63,17 +65,17 @@ class VoterRecovery(Component):
         if self._asking and self._round is not None:
             self._put(self._round)
 
-    def _ask(self) -> None:
+    def _ask(self) -> float | None:
         chain = self._rings.chain
         self._asking = chain.is_recovering and not self._rings.failed
         if not self._asking:
-            return
-        self._ports.scheduler.call_later(ASK_INTERVAL_MS, self._ask)
+            return None
         if chain.memory is Memory.ABSTAINING:
             # Start a new round. To vote again, this node needs all other voters to report in one round that no vote is
             # under way.
             self._round = None
         self._judge(self._ask_once())
+        return ASK_INTERVAL_MS
 
     def _ask_once(self) -> RecoveryRound:
         """Ask the voters of this node's newest ring, and return the round that collects their answers."""

@@ -61,10 +61,10 @@ class Groups:
         self._drained: set[tuple[int, ...]] = set()
         """The former groups that are known to have drained under this ring (`handover`)."""
         self._hurried_ms: dict[tuple[int, ...], float] = {}
-        self._is_looking = False
+        self._task = node.ports.tasks.add("group-leaders", self._look)
         self._store.on_awaited = self._on_awaited
         self._store.on_gap = self.loads.forget
-        self._store.on_forgot = self.start
+        self._store.on_forgot = self._look_soon
         self._store.on_applied = self._send_to_regions
         handlers: dict[type, Callable[[int, Any, Group, float], None]] = {
             Prepare: self._on_prepare,
@@ -75,6 +75,7 @@ class Groups:
         }
         node.peers.dispatch.register({kind: partial(self._receive, one) for kind, one in handlers.items()})
         node.peers.dispatch.register({Drained: self._on_drained_message})
+        self._look_soon()
 
     # --- finding groups and leaders ---
 
@@ -309,9 +310,6 @@ class Groups:
         for group in list(self.groups.values()):
             group.step_down()
             group.heard_ms -= SILENT_MS
-        self.start()
-
-    def start(self) -> None:
         self._look_soon()
 
     def on_disconnected(self, member: int) -> None:
@@ -319,7 +317,7 @@ class Groups:
             if group.leader is not None and not group.leader.is_connected():
                 group.step_down()
 
-    def stop(self) -> None:
+    def apply_stable(self) -> None:
         for tail in list(self._store.busy):
             self._store.apply(tail, tail.stable)
 
@@ -346,14 +344,13 @@ class Groups:
                 self._group(voters).hurry(own)
 
     def _look_soon(self) -> None:
-        if not self._is_looking and (self._view.has_registers or self._store.busy):
-            self._is_looking = True
-            self._node.ports.scheduler.call_later(LOOK_MS, self._look)
+        if self._view.has_registers or self._store.busy:
+            self._task.wake(LOOK_MS)
 
     def _look(self) -> None:
         """Fail the requests that are out of time, and find a leader for each group that has work left."""
         self.on_ring()
-        self._is_looking, now_ms = False, self._node.ports.clock.monotonic_ms()
+        now_ms = self._node.ports.clock.monotonic_ms()
         has_work = True in [group.expire(now_ms) for group in list(self.groups.values())]
         self._store.wake_readers()
         unfinished = [*self._store.busy, *self._forgotten_tails()]

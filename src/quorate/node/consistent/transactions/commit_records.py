@@ -49,7 +49,9 @@ class OwnCommitRecords:
         self._backup_pause = backup_pause
         self._primaries: dict[KeyName, _Primary] = {}
         """The primary keys with commit records to remove, oldest first."""
-        self._is_looking = False
+        self._task = node.ports.tasks.add(
+            "commit-record-cleanup", self._check, progress=lambda: f"keys left: {len(self._primaries):,}"
+        )
 
     def unsynced(self, primary: KeyName) -> CommitRecord | None:
         """Return the primary's commit record whose intents were applied without a sync, if there is one.
@@ -95,12 +97,10 @@ class OwnCommitRecords:
             if not known.finished and known.unsynced is None:
                 known.since_ms = ports.clock.monotonic_ms()
                 self._primaries[primary] = self._primaries.pop(primary)
-        if not self._is_looking:
-            self._is_looking = True
-            ports.scheduler.call_later(_CHECK_INTERVAL_MS, self._check)
+        self._task.wake(_CHECK_INTERVAL_MS)
         return known
 
-    def _check(self) -> None:
+    def _check(self) -> float | None:
         ports, due = self._node.ports, list[tuple[KeyName, _Primary]]()
         old_ms = ports.clock.monotonic_ms() - FORGET_AFTER_MS
         for primary, known in self._primaries.items():
@@ -109,11 +109,9 @@ class OwnCommitRecords:
             due.append((primary, known))
         for primary, _ in due:
             del self._primaries[primary]
-        self._is_looking = bool(self._primaries)
-        if self._is_looking:
-            ports.scheduler.call_later(_CHECK_INTERVAL_MS, self._check)
         if due:
             run(self._forget_all(due))
+        return _CHECK_INTERVAL_MS if self._primaries else None
 
     async def _forget_all(self, due: list[tuple[KeyName, _Primary]]) -> None:
         for at in range(0, len(due), _TOGETHER_MAX):

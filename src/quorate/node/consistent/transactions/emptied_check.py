@@ -59,9 +59,7 @@ class EmptiedCheck(Component):
         later transactions are intact."""
         self._announced: LostDisks | None = None
         self._first_version = node.view.version
-
-    def start(self) -> None:
-        self._tick()
+        self._task = node.ports.tasks.add("lost-disk-check", self._tick, CHECK_INTERVAL_MS)
 
     def on_connected(self, member: int) -> None:
         """Discard the member's last answer, because it may have lost its disk since."""
@@ -76,17 +74,16 @@ class EmptiedCheck(Component):
         self._judged = False
         self._check()
 
-    def _tick(self) -> None:
+    def _tick(self) -> float | None:
         self._check()
-        if self._note.version:
-            self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._tick)
+        return CHECK_INTERVAL_MS if self._note.version else None
 
     def _check(self) -> None:
         try:
             if self._note.version:
                 self._advance()
         except StorageError as error:
-            log.debug("the disk has failed, so the node is read-only and keeps abstaining (%s)", error)
+            self._task.record_error(error)
 
     def _advance(self) -> None:
         """Ask the members, update the note, and drop it when it is no longer needed. Raises `StorageError`."""

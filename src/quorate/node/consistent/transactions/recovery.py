@@ -55,9 +55,9 @@ class Recovery:
         self._seen_ms: dict[tuple[bytes, int], float] = {}
         """(storage key, transaction) → when the background check first saw its intent or commit record."""
         lock_table.on_blocked = self._on_blocked
-
-    def start(self) -> None:
-        self._ports.scheduler.call_later(LOOK_INTERVAL_MS, lambda: run(self._look(), lambda _: self.start()))
+        node.ports.tasks.add(
+            "transaction-recovery", self._look, LOOK_INTERVAL_MS, lambda: f"open keys: {len(self._open):,}"
+        )
 
     async def finish(self, key: bytes, pending: Pending) -> bool:
         """Resolve the intent and remove the commit records in a copy of `key`. If this returns False, retry later."""
@@ -149,7 +149,7 @@ class Recovery:
 
     # --- the background check ---
 
-    async def _look(self) -> None:
+    async def _look(self) -> float:
         now_ms, seen_ms = self._ports.clock.monotonic_ms(), self._seen_ms
         self._seen_ms = {}
         due: list[tuple[bytes, Pending, Pending]] = []
@@ -168,6 +168,7 @@ class Recovery:
                 # was merely outdated, no write may follow.
                 if done and overdue == pending and self._open.get(key) is pending:
                     del self._open[key]
+        return LOOK_INTERVAL_MS
 
     def _overdue(self, key: bytes, pending: Pending, now_ms: float) -> Pending:
         intent = pending.intent

@@ -5,21 +5,26 @@ loop, so no other write comes in between. A record that is still queued for writ
 """
 
 from __future__ import annotations
-
-import logging
 from collections.abc import Iterator
 from itertools import islice
-from typing import Final
-
 from quorate.base.errors import StorageError
-from quorate.base.keyspace import bucket_prefixes, prefix_end
-from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
-from quorate.base.ports import Space, WriteOperation
-from quorate.net.waits import admission, pause, run
+from quorate.base.keyspace import bucket_prefixes
+from quorate.base.keyspace import prefix_end
+from quorate.base.limits import SCAN_CHUNK_BYTES
+from quorate.base.limits import SCAN_CHUNK_RECORDS
+from quorate.base.ports import Space
+from quorate.base.ports import WriteOperation
+from quorate.net.waits import admission
+from quorate.net.waits import pause
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.queries.indexes.builds import BUILD_BYTES, DONE, ROWS, Build
+from quorate.node.queries.indexes.builds import BUILD_BYTES
+from quorate.node.queries.indexes.builds import Build
+from quorate.node.queries.indexes.builds import DONE
+from quorate.node.queries.indexes.builds import ROWS
 from quorate.node.queries.indexes.entries import IndexEntries
+from typing import Final
+import logging
 
 log = logging.getLogger(__name__)
 
@@ -35,31 +40,27 @@ class Backfill(Component):
     def __init__(self, node: NodeContext, entries: IndexEntries) -> None:
         super().__init__(node)
         self._entries = entries
-        self._running = self._again = self._stopped = False
+        self._again = False
+        self._task = node.ports.tasks.add("index-build", self._work, progress=self._progress)
         entries.on_work = self.wake
 
-    def start(self) -> None:
+    def load(self) -> None:
         """Resume the work that was left when the node stopped. Raises `StorageError`."""
         if self._entries.builds or self._first_row(ROWS):
             self.wake()
 
-    def stop(self) -> None:
-        self._stopped = True
-
     def wake(self) -> None:
         self._again = True
-        if not self._running:
-            self._running = True
-            run(self._work())
+        self._task.wake()
 
-    async def _work(self) -> None:
-        await pause(self._ports, 0)
-        while self._again and not self._stopped:
-            self._again = False
-            if not await self._round():
-                self._again = True
-                await pause(self._ports, RETRY_MS)
-        self._running = False
+    def _progress(self) -> str:
+        count = self._view.ring.partitions
+        left = sum([count - one.partitions_done(count) for one in self._entries.builds.values()])
+        return f"partitions left: {left:,}"
+
+    async def _work(self) -> float | None:
+        self._again = False
+        return None if await self._round() else RETRY_MS
 
     async def _round(self) -> bool:
         """Advance all builds in turn, so that a large bucket does not delay a small one. False means retry later."""
@@ -72,20 +73,16 @@ class Backfill(Component):
                     if self._entries.builds.get(build.index.id) is build:
                         self._advance(build)
                 except StorageError as error:
-                    log.error("cannot build index '%s' of bucket %r yet: %s", build.index.name, build.bucket, error)
+                    self._task.record_error(error, f"index '{build.index.name}' of bucket {build.bucket!r}")
                     self._node.storage.pages.restore(error)
                     failed.append(build)
-        try:
-            return await self._remove_abandoned() and not failed
-        except StorageError as error:
-            log.error("cannot remove the entries of a dropped index: %s", error)
-            return False
+        return await self._remove_abandoned() and not failed
 
     async def _admitted(self) -> bool:
         """Wait until the rate limit admits one step. Returns False if this node must not write."""
         await admission(self._ports, self._node.load.background, max(1, SCAN_CHUNK_RECORDS // RECORDS_PER_OPERATION))
         await pause(self._ports, 0)
-        return not self._stopped and not self._node.read_only_mode.reason
+        return not self._node.read_only_mode.reason
 
     def _advance(self, build: Build) -> None:
         batch: list[WriteOperation] = []

@@ -8,33 +8,40 @@ readers of the asking node. Watches live only in memory, so readers never wait l
 """
 
 from __future__ import annotations
-
-import logging
 from collections.abc import Callable
 from functools import partial
 from itertools import islice
 from math import inf
-from typing import Final
-
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
-from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
-from quorate.base.ports import Space, WriteOperation
-from quorate.dynamo.gossip.answers import Answers, GatherOperation
-from quorate.interface.feeds import POLL_MS, START_AGAIN, FeedList, FeedRequest, Position
+from quorate.base.limits import SCAN_CHUNK_BYTES
+from quorate.base.limits import SCAN_CHUNK_RECORDS
+from quorate.base.ports import Space
+from quorate.base.ports import WriteOperation
+from quorate.dynamo.gossip.answers import Answers
+from quorate.dynamo.gossip.answers import GatherOperation
+from quorate.interface.feeds import FeedList
+from quorate.interface.feeds import FeedRequest
+from quorate.interface.feeds import POLL_MS
+from quorate.interface.feeds import Position
+from quorate.interface.feeds import START_AGAIN
 from quorate.net.dispatch import ignoring_age
 from quorate.net.messages import Status
-from quorate.net.waits import Wait, admission, pause, run
+from quorate.net.waits import Wait
+from quorate.net.waits import admission
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.queries.indexes.backfill import RECORDS_PER_OPERATION, RETRY_MS
-from quorate.node.queries.indexes.coverage import complete, uncovered
+from quorate.node.queries.indexes.backfill import RECORDS_PER_OPERATION
+from quorate.node.queries.indexes.backfill import RETRY_MS
+from quorate.node.queries.indexes.coverage import complete
+from quorate.node.queries.indexes.coverage import uncovered
 from quorate.node.queries.indexes.entries import IndexEntries
 from quorate.node.queries.indexes.feed_list import Feed
-from quorate.node.queries.indexes.messages import FeedAsk, FeedChanged, FeedReply
+from quorate.node.queries.indexes.messages import FeedAsk
+from quorate.node.queries.indexes.messages import FeedChanged
+from quorate.node.queries.indexes.messages import FeedReply
 from quorate.node.queries.listing.scanner import Scanner
-
-log = logging.getLogger(__name__)
+from typing import Final
 
 BUILDING: Final = "the change feed is still listing the bucket's keys; `quorate feed show` shows when it is ready"
 
@@ -46,7 +53,7 @@ class Feeds(Component):
         super().__init__(node)
         self._scanner = scanner
         self._entries = entries
-        self._running = self._stopped = False
+        self._task = node.ports.tasks.add("feed-expiries", self._run_timers)
         self._changed_ms: dict[bytes, float] = {}
         """For each bucket with a feed, the monotonic time at which this node last woke its readers."""
         self._waiting: dict[bytes, dict[Callable[[bool], None], None]] = {}
@@ -138,36 +145,28 @@ class Feeds(Component):
         self._changed_ms = dict.fromkeys([feed.bucket for feed in self._feeds()], self._ports.clock.monotonic_ms())
         for bucket in list(self._waiting):
             self._wake(bucket)
-        if not self._running and self._feeds():
-            self._running = True
-            run(self._run_timers())
-
-    def stop(self) -> None:
-        self._stopped = True
+        if self._feeds():
+            self._task.wake(POLL_MS)
 
     def _feeds(self) -> list[Feed]:
         return [build for build in self._entries.builds.values() if isinstance(build, Feed)]
 
-    async def _run_timers(self) -> None:
+    async def _run_timers(self) -> float | None:
         wait_ms = POLL_MS
-        while not self._stopped and self._feeds():
-            await pause(self._ports, wait_ms)
-            wait_ms = POLL_MS
-            for feed in self._feeds():
-                if feed.due_ms <= self._ports.clock.wall_ms() and self._may_write(feed):
-                    try:
-                        count = self._fire(feed)
-                    except StorageError as error:
-                        log.error("cannot list the expired keys of bucket %r: %s", feed.bucket, error)
-                        feed.due_ms, wait_ms = 0, RETRY_MS
-                        break
-                    await admission(self._ports, self._node.load.background, 1 + count // RECORDS_PER_OPERATION)
-                    wait_ms = 0 if count else wait_ms
-        self._running = False
+        for feed in self._feeds():
+            if feed.due_ms <= self._ports.clock.wall_ms() and self._may_write(feed):
+                try:
+                    count = self._fire(feed)
+                except StorageError:
+                    feed.due_ms = 0
+                    raise
+                await admission(self._ports, self._node.load.background, 1 + count // RECORDS_PER_OPERATION)
+                wait_ms = 0 if count else wait_ms
+        return wait_ms if self._feeds() else None
 
     def _may_write(self, feed: Feed) -> bool:
         is_declared = self._entries.builds.get(feed.index.id) is feed
-        return is_declared and not self._stopped and not self._node.read_only_mode.reason
+        return is_declared and not self._node.read_only_mode.reason
 
     def _fire(self, feed: Feed) -> int:
         """Process one batch of the feed's due timers, which report expired keys and delete old entries. Returns the

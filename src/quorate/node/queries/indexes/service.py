@@ -50,14 +50,10 @@ class IndexService(Component):
         dispatch = self._peers.dispatch
         dispatch.register({IndexProgressAsk: self._on_progress_ask, IndexProgressReply: dispatch.on_reply})
 
-    def start(self) -> None:
-        """Start the background work. Raises `StorageError`."""
-        self.backfill.start()
+    def load(self) -> None:
+        """Resume the stored builds and feeds. Raises `StorageError`."""
+        self.backfill.load()
         self._feeds.on_ring()
-
-    def stop(self) -> None:
-        self.backfill.stop()
-        self._feeds.stop()
 
     def on_ring(self) -> None:
         try:

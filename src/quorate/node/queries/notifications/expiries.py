@@ -7,33 +7,38 @@ When a row is due, the key's first usable replica reads the key from a quorum, s
 """
 
 from __future__ import annotations
-
-import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable
+from collections.abc import Iterable
+from collections.abc import Mapping
 from functools import partial
 from itertools import islice
-from typing import Final
-
-import msgspec
-
-from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.errors import DamagedRecord
+from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
-from quorate.base.keyspace import bucket_name, is_storage_key, prefix_end, split_storage_key
-from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
+from quorate.base.keyspace import bucket_name
+from quorate.base.keyspace import is_storage_key
+from quorate.base.keyspace import prefix_end
+from quorate.base.keyspace import split_storage_key
+from quorate.base.limits import SCAN_CHUNK_BYTES
+from quorate.base.limits import SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space
-from quorate.dynamo.requests import GetRequest, GetResult
+from quorate.dynamo.requests import GetRequest
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import decode_record
 from quorate.interface.notifications.protocol import Event
-from quorate.net.waits import Wait, admission, pause, run, together
+from quorate.net.waits import Wait
+from quorate.net.waits import admission
+from quorate.net.waits import together
 from quorate.node.common.context import NodeContext
 from quorate.storage.commit_queue import no_waiter
-from quorate.storage.element_types import Expiry, Paged
+from quorate.storage.element_types import Expiry
+from quorate.storage.element_types import Paged
 from quorate.storage.envelope import unpack
 from quorate.values.elements.elements import HASH
 from quorate.values.expiry.fields import summary_of
 from quorate.values.plain.results import got
-
-log = logging.getLogger(__name__)
+from typing import Final
+import msgspec
 
 ROWS: Final = b"expiries "
 """Followed by the run, the time and the storage key."""
@@ -71,7 +76,10 @@ class Expiries:
         self._scanned = _END
         self._fired: set[bytes] = set()
         """The rows that were due before the scan reached their keys. The scan must not add them again."""
-        self._works = self.stopped = False
+        self._removed = ROWS
+        """The rows of other runs have been deleted up to here."""
+        self._scan_task = node.ports.tasks.add("expiry-scan", self._scan)
+        self._fire_task = node.ports.tasks.add("expiry-events", self._fire_due)
 
     def switch(self, on: bool) -> None:
         if on == bool(self._run):
@@ -79,10 +87,9 @@ class Expiries:
         self._run = ROWS + self._ports.rng.token_bytes(8) if on else b""
         self._since_ms = self._next_ms = self._ports.clock.wall_ms()
         self._scanned, self._commits.observe = (b"", self._on_writes) if on else (_END, None)
-        if not self._works:
-            self._works = True
-            run(self._fire_while_on())
-        run(self._scan(self._run))
+        self._removed = ROWS
+        self._fire_task.wake(CHECK_MS)
+        self._scan_task.wake()
 
     def _row(self, due_ms: int, key: bytes) -> bytes:
         return self._run + due_ms.to_bytes(8, "big") + key
@@ -130,26 +137,18 @@ class Expiries:
                 break
         return chunk
 
-    async def _scan(self, own_run: bytes) -> None:
-        """Add the rows of the stored keys, and then delete those of other runs."""
-        removed = ROWS
-        while True:
-            await admission(self._ports, self._node.load.background, 1)
-            await pause(self._ports, _RETRY_MS if self._node.read_only_mode.reason else 0)
-            if self.stopped or self._run != own_run:
-                return
-            try:
-                if self._scanned != _END:
-                    self._add_stored()
-                elif rows := self._chunk(Space.META, removed, prefix_end(ROWS)):
-                    others = [row for row, _ in rows if not (own_run and row.startswith(own_run))]
-                    removed = others[-1] if others else prefix_end(own_run)
-                    self._remove(others)
-                else:
-                    return
-            except StorageError as error:
-                log.error("cannot find the keys with a TTL, so their expiries are not announced: %s", error)
-                return
+    async def _scan(self) -> float | None:
+        """Add the rows of some stored keys. When all have theirs, delete some rows of other runs."""
+        await admission(self._ports, self._node.load.background, 1)
+        if self._scanned != _END:
+            self._add_stored()
+        elif rows := self._chunk(Space.META, self._removed, prefix_end(ROWS)):
+            others = [row for row, _ in rows if not (self._run and row.startswith(self._run))]
+            self._removed = others[-1] if others else prefix_end(self._run)
+            self._remove(others)
+        else:
+            return None
+        return _RETRY_MS if self._node.read_only_mode.reason else 0
 
     def _add_stored(self) -> None:
         chunk = self._chunk(Space.DATA, self._scanned, _END)
@@ -166,24 +165,17 @@ class Expiries:
             self._commits.put_meta(row, None)
         self._commits.wait(False, no_waiter, None)
 
-    async def _fire_while_on(self) -> None:
-        delay_ms = CHECK_MS
-        while True:
-            await pause(self._ports, delay_ms)
-            if self.stopped or not self._run:
-                break
-            now_ms, at = self._ports.clock.wall_ms(), len(self._run)
-            try:
-                due = dict(self._chunk(Space.META, self._row(self._next_ms, b""), self._row(now_ms, b"")))
-                self._next_ms = int.from_bytes(max(due)[at : at + 8], "big") if due else now_ms
-            except StorageError:
-                due = {}
-            delay_ms = 0 if due and not self._commits.failed else CHECK_MS
-            self._remove(due)
-            if self._scanned != _END and len(self._fired) < _FIRED_MAX:
-                self._fired.update(due)
-            await together([Wait(partial(self._fire, row[at + 8 :], what, now_ms)) for row, what in due.items()])
-        self._works = False
+    async def _fire_due(self) -> float | None:
+        if not self._run:
+            return None
+        now_ms, at = self._ports.clock.wall_ms(), len(self._run)
+        due = dict(self._chunk(Space.META, self._row(self._next_ms, b""), self._row(now_ms, b"")))
+        self._next_ms = int.from_bytes(max(due)[at : at + 8], "big") if due else now_ms
+        self._remove(due)
+        if self._scanned != _END and len(self._fired) < _FIRED_MAX:
+            self._fired.update(due)
+        await together([Wait(partial(self._fire, row[at + 8 :], what, now_ms)) for row, what in due.items()])
+        return 0 if due and not self._commits.failed else CHECK_MS
 
     def _fire(self, key: bytes, what: bytes, now_ms: int, done: Callable[[None], None]) -> None:
         node, (_, stored_bucket, name) = self._node, split_storage_key(key)

@@ -63,7 +63,7 @@ class NotificationService:
         self._leases: dict[int, _Lease] = {}
         self._queued: list[Changed] = []
         self._doubt_ends_ms = 0.0
-        self._ticks = False
+        self._task = node.ports.tasks.add("notification-leases", self._tick)
         self._confirmed = 0
         """The part of this node's interest that the members know."""
         self._sequences: dict[int, int] = {}
@@ -154,19 +154,15 @@ class NotificationService:
         lease.sequence += now_ms < self._doubt_ends_ms or bool(interest & ~lease.interest & TRACKS)
         lease.interest, lease.ends_ms = interest, now_ms + LEASE_MS
         self._follow_leases()
-        if not self._ticks:
-            self._ticks = True
-            self._ports.scheduler.call_later(RENEWAL_MS, self._tick)
+        self._task.wake(RENEWAL_MS)
         return lease.sequence
 
-    def _tick(self) -> None:
+    def _tick(self) -> float | None:
         self.renew()
         now_ms = self._ports.clock.monotonic_ms()
         self._leases = {member: lease for member, lease in self._leases.items() if lease.ends_ms > now_ms}
         self._follow_leases()
-        self._ticks = bool(self._leases)
-        if self._ticks:
-            self._ports.scheduler.call_later(RENEWAL_MS, self._tick)
+        return RENEWAL_MS if self._leases else None
 
     def _follow_leases(self) -> None:
         self.interest, metadata = 0, self._view.metadata

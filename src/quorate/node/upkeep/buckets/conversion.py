@@ -7,7 +7,6 @@ sent. Each step is repeated until it succeeds or the conversion ends. A restart 
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial, reduce
 from itertools import chain
@@ -47,10 +46,7 @@ from quorate.values.pages.layout import may_be_paged, roots_of
 from quorate.values.pages.selections import LongSelection
 from quorate.values.registers.registers import pending_in
 
-log = logging.getLogger(__name__)
-
 RETRY_MS: Final = 100.0
-DISK_RETRY_MS: Final = 5_000.0
 TIMEOUT_MS: Final = 2_000
 COPIES_IN_FLIGHT_MAX: Final = 32
 
@@ -68,6 +64,10 @@ class Conversion(Component):
         """Identifies the running conversion by the ring that began it. A walk stops when this value changes."""
         self.finish_transactions: Callable[[bytes, Pending], Coroutine[Any, Any, bool]]
         """Finishes the open transactions on a key. The node sets this to `Recovery.finish`."""
+        self._records_read = 0
+        self._task = node.ports.tasks.add(
+            "bucket-conversion", self._walk, progress=lambda: f"records read: {self._records_read:,}"
+        )
 
     def on_ring(self) -> None:
         """Call this with each new ring. It begins a walk if the ring has a conversion that this node has not yet worked
@@ -79,38 +79,32 @@ class Conversion(Component):
         rank = (self._rings.chain.confirmed.forced, transition.began)
         if rank not in (self._rank, self._plan_bootstrap.bootstrapped):
             self._rank = rank
-            run(self._walk(bucket, rank))
+            self._task.wake()
 
-    def stop(self) -> None:
-        """End the walk, because the store is about to be closed."""
-        self._rank = None
-
-    async def _walk(self, bucket: bytes, rank: RingRank) -> None:
+    async def _walk(self) -> None:
+        bucket, rank, self._records_read = self._view.converting, self._rank, 0
+        if bucket is None or rank is None:
+            return
         try:
             await self._wait_to_continue(rank, 0)
-            while not await self._spread_store(bucket, rank):
-                await self._wait_to_continue(rank, DISK_RETRY_MS)
+            await self._spread_store(bucket, rank)
         except _PlanEnded:
             return
         self._plan_bootstrap.on_converted(rank)
 
-    async def _spread_store(self, bucket: bytes, rank: RingRank) -> bool:
-        """Send all hints and records of the bucket to their replicas. False if the disk fails. Raises `_PlanEnded`."""
+    async def _spread_store(self, bucket: bytes, rank: RingRank) -> None:
+        """Send all hints and records of the bucket to their replicas. Raises `_PlanEnded`, `StorageError`."""
 
         async def pace(chunk: Chunk) -> None:
+            self._records_read += chunk.count
             await admission(self._ports, self._load.background, chunk.count // SCAN_RECORDS_PER_OPERATION)
             await self._wait_to_continue(rank, 0)
 
         while not await self._storage.tails.applied(bucket if bucket != DEFAULTS else ALL_BUCKETS):
             await self._wait_to_continue(rank, RETRY_MS)
-        try:
-            await self._spread_hints(rank, pace)
-            async for chunk in self._streamer.records(self._ranges(bucket), pace):
-                await self._spread_all(await self._unsettled(self._to_convert(chunk), rank), rank)
-        except StorageError as error:
-            log.error("the change of conflicts waits, because this node cannot read its records: %s", error)
-            return False
-        return True
+        await self._spread_hints(rank, pace)
+        async for chunk in self._streamer.records(self._ranges(bucket), pace):
+            await self._spread_all(await self._unsettled(self._to_convert(chunk), rank), rank)
 
     async def _wait_to_continue(self, rank: RingRank, delay_ms: float) -> None:
         """Wait at least `delay_ms`, and until this node may send its copies. Raises `_PlanEnded`."""

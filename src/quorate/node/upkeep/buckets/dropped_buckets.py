@@ -13,27 +13,24 @@ removed when every member has done so.
 """
 
 from __future__ import annotations
-
-import logging
-from typing import Final
-
-import msgspec
-
-from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.errors import DamagedRecord
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.dynamo.gossip.answers import answers, serve
-from quorate.net.waits import pause, run, survive
+from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.gossip.answers import serve
 from quorate.node.common.buckets.lone_writes import LoneWrites
-from quorate.node.common.buckets.messages import DroppedAsk, DroppedReply
+from quorate.node.common.buckets.messages import DroppedAsk
+from quorate.node.common.buckets.messages import DroppedReply
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.transactions.recovery import Recovery
 from quorate.node.upkeep.buckets.late_writes import LateWrites
-from quorate.replica.streamer import Copy, RangeStreamer, range_of
+from quorate.replica.streamer import Copy
+from quorate.replica.streamer import RangeStreamer
+from quorate.replica.streamer import range_of
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.registers.registers import pending_in
-
-log = logging.getLogger(__name__)
+from typing import Final
+import msgspec
 
 RETRY_MS: Final = 1_000
 PASS_INTERVAL_MS: Final = 600_000
@@ -57,29 +54,26 @@ class DroppedBuckets(Component):
         """The ring versions that the last complete pass saw: of the latest bucket deletion, and up to which all members
         had finished transactions. A new pass begins when either changes."""
         self._due_ms = 0.0
-        self._running = False
+        self._task = node.ports.tasks.add("deleted-buckets", self._remove_if_due, 0, self._progress)
         serve(self._peers, DroppedAsk, self._answer)
 
     def on_ring(self) -> None:
-        """Call this at startup and with each new ring. Passes begin once any bucket has been deleted or replaced."""
+        """Call this with each new ring. Passes begin once any bucket has been deleted or replaced."""
         self._late_writes.on_ring()
-        if self._view.has_bucket_epochs and not self._running:
-            self._running = True
-            run(self._for_ever())
-
-    def stop(self) -> None:
-        self._streamer.stop()
-        self._late_writes.stop()
+        self._task.wake()
 
     async def _answer(self, question: DroppedAsk) -> DroppedReply:
         return DroppedReply(question.id, self._finished)
 
-    async def _for_ever(self) -> None:
-        await pause(self._ports, 0)
-        while not self._streamer.stopped:
-            if self._view.serves and not self._read_only_mode.broken:
-                await survive(self._ports, self._look())
-            await pause(self._ports, RETRY_MS)
+    def _progress(self) -> str:
+        return f"records removed: {self._ports.counters.get('dropped_records_removed', 0):,}"
+
+    async def _remove_if_due(self) -> float | None:
+        if not self._view.has_bucket_epochs:
+            return None
+        if self._view.serves and not self._read_only_mode.broken:
+            await self._look()
+        return RETRY_MS
 
     async def _look(self) -> None:
         view, now_ms = self._view, self._ports.clock.monotonic_ms()
@@ -88,13 +82,10 @@ class DroppedBuckets(Component):
         state = (view.bucket_epochs.changed, view.drained_version)
         if state == self._passed and now_ms < self._due_ms:
             return
-        try:
-            if await self._pass():
-                interval_ms = PASS_INTERVAL_MS if state == self._passed else LATE_RECORDS_MS
-                self._due_ms = self._ports.clock.monotonic_ms() + interval_ms
-                self._passed, self._finished = state, state[0]
-        except StorageError as error:
-            log.error("cannot remove the records of a deleted bucket: %s", error)
+        if await self._pass():
+            interval_ms = PASS_INTERVAL_MS if state == self._passed else LATE_RECORDS_MS
+            self._due_ms = self._ports.clock.monotonic_ms() + interval_ms
+            self._passed, self._finished = state, state[0]
 
     async def _ask_members(self) -> None:
         members = self._view.other_numbers

@@ -6,36 +6,39 @@ Neither is removed until the copying ends (`LoneSpans.holds`). Copying a write t
 """
 
 from __future__ import annotations
-
-import logging
 from functools import partial
-from typing import Final
-
-import msgspec
-
-from quorate.base.errors import DamagedRecord, Overloaded, StorageError
-from quorate.base.keyspace import (
-    ALL_BUCKETS,
-    bucket_epoch_of,
-    bucket_name,
-    bucket_of_storage_key,
-    is_storage_key,
-    split_storage_key,
-    storage_key,
-)
+from quorate.base.errors import DamagedRecord
+from quorate.base.errors import Overloaded
+from quorate.base.keyspace import ALL_BUCKETS
+from quorate.base.keyspace import bucket_epoch_of
+from quorate.base.keyspace import bucket_name
+from quorate.base.keyspace import bucket_of_storage_key
+from quorate.base.keyspace import is_storage_key
+from quorate.base.keyspace import split_storage_key
+from quorate.base.keyspace import storage_key
 from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.versions.record import decode_record, encode_record
-from quorate.metadata.bucket_epochs import ENTRIES_MAX, BucketEpochs
-from quorate.net.waits import pause, run, survive
+from quorate.dynamo.versions.record import decode_record
+from quorate.dynamo.versions.record import encode_record
+from quorate.metadata.bucket_epochs import BucketEpochs
+from quorate.metadata.bucket_epochs import ENTRIES_MAX
+from quorate.net.waits import pause
 from quorate.node.common.buckets.lone_writes import LoneWrites
-from quorate.node.common.buckets.messages import ContactAsk, ContactReply
+from quorate.node.common.buckets.messages import ContactAsk
+from quorate.node.common.buckets.messages import ContactReply
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.replica.late_write_rules import LoneSpan, joined, written_in
-from quorate.replica.streamer import Copy, RangeStreamer, range_of
+from quorate.replica.late_write_rules import LoneSpan
+from quorate.replica.late_write_rules import joined
+from quorate.replica.late_write_rules import written_in
+from quorate.replica.streamer import Copy
+from quorate.replica.streamer import RangeStreamer
+from quorate.replica.streamer import range_of
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.collections.partial_records import paged_if_large
 from quorate.values.pages.missing import PagesMissing
+from typing import Final
+import logging
+import msgspec
 
 log = logging.getLogger(__name__)
 
@@ -58,30 +61,12 @@ class LateWrites(Component):
         self._live_since_ms: dict[bytes, float | None] = {}
         """Maps a bucket to the monotonic time at which this process saw it deleted or replaced, or to None if that time
         is unknown. The entry `ALL_BUCKETS` applies to buckets that are not listed."""
-        self._started = False
-        self._running = False
-        lone_writes.on_lone_write = self._wake
+        self._has_served = False
+        self._task = node.ports.tasks.add("late-writes", self._copy_if_due, 0)
+        lone_writes.on_lone_write = lambda: self._task.wake(LOOK_INTERVAL_MS)
         node.peers.dispatch.register({ContactAsk: self._on_ask, ContactReply: node.peers.dispatch.on_reply})
 
-    def _start(self) -> None:
-        if self._view.serves:
-            self._table = self._view.bucket_epochs
-            self._wake()
-        elif not self._streamer.stopped:
-            self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._start)
-
-    def _wake(self) -> None:
-        if self._spans.exist and not self._running:
-            self._running = True
-            run(self._while_needed())
-
-    def stop(self) -> None:
-        self._streamer.stop()
-
     def on_ring(self) -> None:
-        if not self._started:
-            self._started = True
-            self._start()
         self._spans.end_span()
         before, table = self._table, self._view.bucket_epochs
         self._table = table if self._view.serves else None
@@ -104,22 +89,22 @@ class LateWrites(Component):
             live_ms = None if since_ms is None else 1 + int(self._ports.clock.monotonic_ms() - since_ms)
             self._node.peers.send(member, ContactReply(message.id, self._view.bucket_epochs.changed, live_ms))
 
-    async def _while_needed(self) -> None:
-        node = self._node
-        while self._spans.exist and not self._streamer.stopped:
-            await pause(self._ports, LOOK_INTERVAL_MS)
-            if self._streamer.stopped or node.read_only_mode.broken or not self._view.serves:
-                continue
+    async def _copy_if_due(self) -> float | None:
+        if not self._view.serves:
+            return LOOK_INTERVAL_MS
+        if not self._has_served:
+            self._has_served, self._table = True, self._view.bucket_epochs
+        elif self._spans.exist and not self._read_only_mode.broken:
             if not self._lone_writes.has_contact():
                 self._lone_writes.renew()
-            elif not node.bootstrap.held_back:
-                await survive(self._ports, self._settle())
-        self._running = False
+            elif not self._bootstrap.held_back:
+                await self._settle()
+        return LOOK_INTERVAL_MS if self._spans.exist else None
 
     async def _settle(self) -> None:
         try:
             await _Rescue(self._node, self._lone_writes, self._streamer, self._spans.take()).run()
-        except (StorageError, Overloaded, _Interrupted) as error:
+        except (Overloaded, _Interrupted) as error:
             log.warning("the writes that this node accepted while cut off are not copied yet: %s", error)
             await pause(self._ports, ASK_TIMEOUT_MS)
         else:

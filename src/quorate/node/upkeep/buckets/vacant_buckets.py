@@ -14,28 +14,33 @@ step 2 removes the old records that the other replicas lack (`node.upkeep.tombst
 """
 
 from __future__ import annotations
-
 from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
+from collections.abc import Sequence
 from functools import partial
-from typing import Final
-
 from msgspec.structs import replace
-
-from quorate.base.errors import CallerError, StorageError
-from quorate.base.keyspace import ALL_BUCKETS, bucket_name, bucket_of_storage_key, bucket_prefixes, prefix_end
+from quorate.base.errors import CallerError
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import ALL_BUCKETS
+from quorate.base.keyspace import bucket_name
+from quorate.base.keyspace import bucket_of_storage_key
+from quorate.base.keyspace import bucket_prefixes
+from quorate.base.keyspace import prefix_end
 from quorate.base.ports import Space
-from quorate.dynamo.gossip.answers import answers_with_own, serve
+from quorate.dynamo.gossip.answers import answers_with_own
+from quorate.dynamo.gossip.answers import serve
 from quorate.dynamo.ring.buckets import BucketSettings
 from quorate.metadata.bucket_epochs import FREED_TOGETHER_MAX
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.table_names import BUCKET_PREFIX
-from quorate.net.waits import pause, run, survive
-from quorate.node.common.buckets.messages import VacantAsk, VacantReply
+from quorate.net.waits import pause
+from quorate.node.common.buckets.messages import VacantAsk
+from quorate.node.common.buckets.messages import VacantReply
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.confirmation import known_everywhere
 from quorate.node.common.ring.decisions import RingDecisions
+from typing import Final
 
 LOOK_INTERVAL_MS: Final = 1_000
 IDLE_INTERVAL_MS: Final = 30_000
@@ -55,8 +60,7 @@ class VacantBuckets(Component):
         super().__init__(node)
         self._decisions = decisions
         self._has_guests = has_guests
-        self._running = False
-        self._stopped = False
+        self._task = node.ports.tasks.add("vacant-buckets", self._free_if_due, LOOK_INTERVAL_MS)
         self._answering = False
         self._due_ms = 0.0
         self._idle_since = 0
@@ -64,24 +68,20 @@ class VacantBuckets(Component):
         early."""
         serve(self._peers, VacantAsk, self._answer_peer)
 
-    def stop(self) -> None:
-        self._stopped = True
-
     def on_ring(self) -> None:
-        if not self._running and self._has_work():
-            self._running = True
-            run(self._while_needed())
+        if self._has_work():
+            self._task.wake(LOOK_INTERVAL_MS)
 
     def _has_work(self) -> bool:
         table, kept = self._view.bucket_epochs, self._ports.options.bucket_entries_kept
         return bool(table.closed) or len(table.buckets) > kept
 
-    async def _while_needed(self) -> None:
-        while self._has_work() and not self._stopped:
-            await pause(self._ports, LOOK_INTERVAL_MS)
-            if self._view.serves and self._peers.first_usable(tuple(sorted(self._view.names))) == self._ports.number:
-                await survive(self._ports, self._look())
-        self._running = False
+    async def _free_if_due(self) -> float | None:
+        if not self._has_work():
+            return None
+        if self._view.serves and self._peers.first_usable(tuple(sorted(self._view.names))) == self._ports.number:
+            await self._look()
+        return LOOK_INTERVAL_MS
 
     async def _look(self) -> None:
         view, clock = self._view, self._ports.clock
@@ -168,7 +168,7 @@ class VacantBuckets(Component):
         node, view = self._node, self._view
         is_whole = view.serves and not node.read_only_mode.reason and not node.bootstrap.partitions
         moves = bool(node.storage.hints.by_replica) or view.ring.transition is not None or self._has_guests()
-        return is_whole and not moves and not self._stopped
+        return is_whole and not moves and not self._ports.tasks.stopped
 
     async def _with_records(self, names: Sequence[bytes]) -> set[bytes]:
         """The buckets among `names` that have a record in this store, in any epoch. Raises `StorageError`.
@@ -181,7 +181,7 @@ class VacantBuckets(Component):
         seeks = 0
         for number in range(self._view.ring.partitions):
             partition, at = number.to_bytes(2, "big"), 0
-            while at < len(ranges) and not self._stopped:
+            while at < len(ranges) and not self._ports.tasks.stopped:
                 start, end = partition + ranges[at][0], partition + last
                 key = next(self._ports.engine.scan(Space.DATA, start, end), (end,))[0]
                 if key.startswith(start):

@@ -72,6 +72,9 @@ class PlanBootstrap(Component):
         self._noted = False
         """True once this node has begun to write to disk that its bootstrap for the current plan is complete."""
         self._began_records = self._began_bytes = 0
+        node.ports.tasks.add(
+            "rebalance", self._tick, 0, lambda: f"partitions left: {len(self.waiting):,}" if self.waiting else ""
+        )
         raw = load_whole(node.ports.engine, BOOTSTRAPPED_KEY)
         self.bootstrapped: RingRank = (
             NOT_BOOTSTRAPPED if raw is None else msgspec.msgpack.decode(raw, type=tuple[int, int])
@@ -81,7 +84,6 @@ class PlanBootstrap(Component):
         if self.bootstrapped != NOT_BOOTSTRAPPED:
             self._on_bootstrapped(self.bootstrapped)
         self.on_ring()
-        self._tick()
 
     def wanted_of(self, peer: int) -> dict[Part, bool]:
         """Return the partitions that this node should now compare with `peer`."""
@@ -175,11 +177,11 @@ class PlanBootstrap(Component):
         compared, self._compared = self._compared, {}
         self._look_at([part for part in compared if part in self.waiting])
 
-    def _tick(self) -> None:
-        self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._tick)
+    def _tick(self) -> float:
         if self._ports.clock.monotonic_ms() - self._given_ms >= FIRST_AWAITED_MS:
             self._waits_for_first = False
         self.urgent = self._look_at(list(self.waiting))
+        return CHECK_INTERVAL_MS
 
     def _awaited(self, parts: Collection[Part]) -> dict[Part, list[int]]:
         """Return the members with which each of `parts` must still be compared. Empty once the plan is over."""

@@ -15,7 +15,6 @@ Many batches run concurrently, so the wait does not limit the rate. After a rest
 
 from __future__ import annotations
 
-import logging
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from functools import partial
@@ -49,8 +48,6 @@ from quorate.replica.tombstones.messages import Collect, CollectAsk, CollectRepl
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.record_cache import Stored
 from quorate.values.registers.registers import pending_in
-
-log = logging.getLogger(__name__)
 
 _ROOM_INTERVAL_MS = 1_000.0
 _FLIGHT_INTERVAL_MS = 20.0
@@ -94,7 +91,9 @@ class TombstoneCollector(Component):
         self._first_questions = _InFlight(node.ports)
         self._second_questions = _InFlight(node.ports)
         self._requests = FairShare(node.ports)
-        self._maturing = False
+        self._task = node.ports.tasks.add(
+            "tombstone-removal", self._collect_oldest, progress=lambda: f"records waiting: {self.waiting.records:,}"
+        )
         self._stuck = self._stuck_in_last_pass = 0
         """How many records are overdue for removal because some member did not confirm: in the current pass of the
         sweep, and in the previous one."""
@@ -104,10 +103,6 @@ class TombstoneCollector(Component):
         """The members that did not confirm the last attempted collection."""
         dispatch, on_request = node.peers.dispatch, partial(self._requests.add, self._answer)
         dispatch.register({CollectAsk: on_request, Collect: on_request, CollectReply: dispatch.on_reply})
-
-    def stop(self) -> None:
-        """Drop the queued requests, because the store is about to be closed."""
-        self._requests.clear()
 
     def horizon_ms(self) -> int:
         """The cut-off time in Unix milliseconds: only siblings that were deleted or expired before it may be removed.
@@ -174,7 +169,7 @@ class TombstoneCollector(Component):
         try:
             proven = await self._confirmed_by_all(batch.entries, terms, again=False)
         except StorageError as error:
-            log.error("tombstones and expired values could not be collected: %s", error)
+            self._task.record_error(error)
             return
         overdue = min(batch.overdue, len(proven))
         self._stuck += batch.overdue - overdue
@@ -183,7 +178,7 @@ class TombstoneCollector(Component):
             return
         quiet_ms = self._ports.options.collect_quiet_ms
         self.waiting.add(Proof(terms, proven, overdue, self._ports.clock.monotonic_ms() + quiet_ms))
-        self._ports.scheduler.call_later(quiet_ms, self._mature)
+        self._task.wake(quiet_ms)
 
     def _new_stamp(self, partitions: list[int], horizon_ms: int) -> int:
         """Choose a stamp that none of this node's batches uses, even if several begin in the same millisecond."""
@@ -221,25 +216,13 @@ class TombstoneCollector(Component):
         """The other members that must confirm: all of them, reachable or not."""
         return self._view.other_numbers
 
-    def _mature(self) -> None:
-        """Begin the second round of the batches that are due."""
-        if not self._maturing:
-            self._maturing = True
-            run(self._ask_again())
-
-    async def _ask_again(self) -> None:
-        """Start the second round of one due batch in each iteration of the event loop."""
-        while self._is_due():
-            await admission(self._ports, self._load.background, 1)
-            await self._second_questions.room()
-            # Start the batch in its own callback, so that an exception in it cannot end this loop.
-            self._ports.scheduler.call_soon(self._collect_oldest)
-            await pause(self._ports, 0)
-        self._maturing = False
-
-    def _collect_oldest(self) -> None:
+    async def _collect_oldest(self) -> float | None:
+        """Start the second round of the oldest batch, if it is due."""
+        await admission(self._ports, self._load.background, 1)
+        await self._second_questions.room()
         if self._is_due():
             self._second_questions.start(self._collect(self.waiting.take()))
+        return self.waiting.next_due_ms() - self._ports.clock.monotonic_ms() if self.waiting else None
 
     def _is_due(self) -> bool:
         return self.waiting.is_due(self._ports.clock.monotonic_ms() + _TIMER_TOLERANCE_MS)
@@ -254,7 +237,7 @@ class TombstoneCollector(Component):
                 return
             self._remove(entries, horizon_ms, whole)
         except StorageError as error:
-            log.error("tombstones and expired values could not be collected: %s", error)
+            self._task.record_error(error)
             return
 
         def order(number: int) -> PeerMessage:

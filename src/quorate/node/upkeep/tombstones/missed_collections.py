@@ -25,34 +25,44 @@ Invariant: after a crash the work begins again, because the stamps show the miss
 """
 
 from __future__ import annotations
-
-import logging
 from collections.abc import Mapping
-from typing import Final
-
-import msgspec
-
 from quorate.base.errors import StorageError
-from quorate.base.keyspace import bucket_name, bucket_of_storage_key, is_storage_key, storage_key
+from quorate.base.keyspace import bucket_name
+from quorate.base.keyspace import bucket_of_storage_key
+from quorate.base.keyspace import is_storage_key
+from quorate.base.keyspace import storage_key
 from quorate.base.limits import COLLECT_TIMEOUT_MS
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, ReadReply, Write, WriteReply
-from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
+from quorate.dynamo.quorum.messages import HintedRead
+from quorate.dynamo.quorum.messages import HintedWrite
+from quorate.dynamo.quorum.messages import Read
+from quorate.dynamo.quorum.messages import ReadReply
+from quorate.dynamo.quorum.messages import Write
+from quorate.dynamo.quorum.messages import WriteReply
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.versions.record import decode_record
 from quorate.metadata.current_ring import HESITATION_MS
 from quorate.net.messages import Status
-from quorate.net.waits import pause, run, survive
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.introductions.introductions import Introductions
 from quorate.node.common.introductions.messages import StoreState
 from quorate.node.upkeep.tombstones.rules import may_be_collected
-from quorate.replica.streamer import Copy, RangeStreamer, range_of
-from quorate.replica.tombstones.stamps import FOUNDER, NONE, Stamps
+from quorate.replica.streamer import Copy
+from quorate.replica.streamer import RangeStreamer
+from quorate.replica.streamer import range_of
+from quorate.replica.tombstones.stamps import FOUNDER
+from quorate.replica.tombstones.stamps import NONE
+from quorate.replica.tombstones.stamps import Stamps
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.crdt.messages import PartialWrite
-from quorate.values.registers.register_types import NO_BALLOT, Ballot
+from quorate.values.registers.register_types import Ballot
+from quorate.values.registers.register_types import NO_BALLOT
 from quorate.values.registers.registers import decode_register
+from typing import Final
+import logging
+import msgspec
 
 log = logging.getLogger(__name__)
 
@@ -76,7 +86,9 @@ class MissedCollections(Component):
         self._ring_versions: dict[int, int] = {}
         """Each peer's ring version. Cleaning waits until this node has the newest ring, because an older one may not
         list all replicas of a key."""
-        self._running = False
+        self._task = node.ports.tasks.add(
+            "missed-deletes", self._clean_if_due, progress=lambda: f"partitions left: {len(node.bootstrap.held_back):,}"
+        )
         self._eldest: dict[int, bool] = {}
         """The partitions whose replicas were all restored, this node from the newest backup. It keeps its records in
         them, and needs no bootstrap."""
@@ -86,7 +98,7 @@ class MissedCollections(Component):
         self._missed: list[bytes] = []
         """The stored flags that are set. Each marks a missed change of buckets, so all partitions must be cleaned."""
 
-    def start(self) -> None:
+    def load(self) -> None:
         """Resume an interrupted cleaning, once peers have had time to connect. Raises `StorageError`."""
         self._due_ms = self._ports.clock.monotonic_ms() + HESITATION_MS
         flags = (CONVERSION_KEY, PLAN_KEY, FREEING_KEY)
@@ -117,9 +129,6 @@ class MissedCollections(Component):
         """True if this store may have been restored: it has data, but is bootstrapping or may have lost Paxos votes."""
         abstains = self._storage.registers.abstains(storage_key(0, DEFAULTS, b""))
         return (abstains or bool(self._bootstrap.partitions)) and not self._storage.trees.empty()
-
-    def stop(self) -> None:
-        self._streamer.stop()
 
     @property
     def _newest_ring(self) -> int:
@@ -162,9 +171,7 @@ class MissedCollections(Component):
         self._bootstrap.held_back.update(dict.fromkeys(partitions, True))
         self._peers.dispatch.screen((Read, Write, PartialWrite, HintedRead, HintedWrite), self._refuses)
         self._bootstrap.begin(partitions)
-        if not self._running:
-            self._running = True
-            run(self._until_caught_up())
+        self._task.wake()
 
     def _refuses(self, member: int, message: Read | Write | PartialWrite | HintedRead | HintedWrite) -> bool:
         """Refuse a peer's request if its partition is out of service for cleaning. True if it was refused."""
@@ -174,28 +181,25 @@ class MissedCollections(Component):
         self._ports.transport.send(member, kind(message.id, Status.NOT_READY))
         return True
 
-    async def _until_caught_up(self) -> None:
-        while (self._storage.stamps.missed or self._missed) and not self._streamer.stopped:
-            is_due = self._ports.clock.monotonic_ms() >= self._due_ms and self._view.version >= self._newest_ring
-            if is_due and not self._read_only_mode.broken:
-                await survive(self._ports, self._look())
-            await pause(self._ports, CHECK_INTERVAL_MS)
-        self._running = False
+    async def _clean_if_due(self) -> float | None:
+        if not self._storage.stamps.missed and not self._missed:
+            return None
+        is_due = self._ports.clock.monotonic_ms() >= self._due_ms and self._view.version >= self._newest_ring
+        if is_due and not self._read_only_mode.broken:
+            await self._look()
+        return CHECK_INTERVAL_MS
 
     async def _look(self) -> None:
         """Try to clean each partition that is out of service, and return the cleaned ones to service."""
-        try:
-            for partition in list(self._bootstrap.held_back):
-                if await self._without_old_copies(partition):
-                    self._release(partition)
-            self._catch_up()
-            if self._missed and not self._bootstrap.held_back:
-                # Use the commit queue, so that the flags stay on disk until the old records are removed.
-                while self._missed:
-                    self._storage.commits.put_meta(self._missed.pop(), None)
-                self._storage.commits.wait(False, no_waiter, None)
-        except StorageError as error:
-            log.error("old copies could not be looked for: %s", error)
+        for partition in list(self._bootstrap.held_back):
+            if await self._without_old_copies(partition):
+                self._release(partition)
+        self._catch_up()
+        if self._missed and not self._bootstrap.held_back:
+            # Use the commit queue, so that the flags stay on disk until the old records are removed.
+            while self._missed:
+                self._storage.commits.put_meta(self._missed.pop(), None)
+            self._storage.commits.wait(False, no_waiter, None)
 
     def _release(self, partition: int) -> None:
         """Return a partition to service after it has been cleaned."""

@@ -13,40 +13,49 @@ a random partition, in case the node restarts often. Neither a bad record nor a 
 """
 
 from __future__ import annotations
-
-import logging
 from collections.abc import Callable
-from typing import Any
-
-import msgspec
-
-from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.errors import DamagedRecord
+from quorate.base.errors import StorageError
 from quorate.base.keyspace import storage_key
-from quorate.base.limits import (
-    COLLECT_BATCH_ENTRIES,
-    COLLECT_TIMEOUT_MS,
-    SCAN_CHUNK_BYTES,
-    SCAN_RECORDS_PER_OPERATION,
-    SWEEP_CHUNK_RECORDS,
-    SWEEP_INTERVAL_MIN_MS,
-    SWEEP_PAUSE_MS,
-    SWEEP_RECORDS_PER_S,
-)
+from quorate.base.limits import COLLECT_BATCH_ENTRIES
+from quorate.base.limits import COLLECT_TIMEOUT_MS
+from quorate.base.limits import SCAN_CHUNK_BYTES
+from quorate.base.limits import SCAN_RECORDS_PER_OPERATION
+from quorate.base.limits import SWEEP_CHUNK_RECORDS
+from quorate.base.limits import SWEEP_INTERVAL_MIN_MS
+from quorate.base.limits import SWEEP_PAUSE_MS
+from quorate.base.limits import SWEEP_RECORDS_PER_S
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.dynamo.ring.view import BucketView
+from quorate.dynamo.ring.view import Placement
+from quorate.dynamo.versions.record import Record
+from quorate.dynamo.versions.record import decode_record
+from quorate.dynamo.versions.record import encode_record
 from quorate.net.messages import Status
-from quorate.net.waits import admission, pause, run, survive
+from quorate.net.waits import admission
+from quorate.net.waits import run
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.upkeep.tombstones.collector import TombstoneCollector
-from quorate.node.upkeep.tombstones.rules import collectable, collected
-from quorate.node.upkeep.tombstones.waiting_proofs import Batch, Entry
-from quorate.replica.streamer import Chunk, Copy, Pace, Range, RangeStreamer, partition_range, range_of
+from quorate.node.upkeep.tombstones.rules import collectable
+from quorate.node.upkeep.tombstones.rules import collected
+from quorate.node.upkeep.tombstones.waiting_proofs import Batch
+from quorate.node.upkeep.tombstones.waiting_proofs import Entry
+from quorate.replica.streamer import Chunk
+from quorate.replica.streamer import Copy
+from quorate.replica.streamer import Pace
+from quorate.replica.streamer import Range
+from quorate.replica.streamer import RangeStreamer
+from quorate.replica.streamer import partition_range
+from quorate.replica.streamer import range_of
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.registers.register_types import NO_BALLOT
-from quorate.values.registers.registers import decode_register, pending_in
+from quorate.values.registers.registers import decode_register
+from quorate.values.registers.registers import pending_in
 from quorate.values.versions.algebra import resolve_last_write_wins
+from typing import Any
+import logging
+import msgspec
 
 log = logging.getLogger(__name__)
 
@@ -63,7 +72,8 @@ class Sweep(Component):
         """The two batches being filled for the collector: under True the records that are entirely dead, and under
         False those that are partly dead."""
         self._full: list[Batch] = []
-        self._clearing = False
+        self._strays_left = 0
+        """The number of partitions that held strays when the last round of handing over began."""
         self._only_withheld: set[int] = set()
         """On a node that was removed by force: the partitions with nothing left to hand over. Their remaining records
         may hold part of a transaction, and must stay here (`replica.registers.withheld`)."""
@@ -79,16 +89,14 @@ class Sweep(Component):
         self._size_bytes = 0
         self.on_pass: Callable[[int], None] = lambda size_bytes: None
         """Called after each pass with the size of all keys and records."""
+        tasks, first_ms = self._ports.tasks, self.interval_ms() * (0.1 + 0.9 * self._ports.rng.random())
+        self._sweep_task = tasks.add("sweep", self._sweep, first_ms, self._progress)
+        self._stray_task = tasks.add(
+            "stray-handover", self._clear_out, CLEAR_INTERVAL_MS, lambda: f"partitions left: {self._strays_left:,}"
+        )
 
-    def start(self) -> None:
-        """Begin the passes, and hand over any strays that the previous process has left."""
-        run(self._for_ever())
-        self._ports.scheduler.call_later(CLEAR_INTERVAL_MS, self.on_ring)
-
-    def stop(self) -> None:
-        """Stop using the store, which is about to be closed."""
-        self._streamer.stop()
-        self._collector.stop()
+    def _progress(self) -> str:
+        return f"passes: {self.passes:,}, records read: {self.records:,}"
 
     def report(self) -> dict[str, Any]:
         """The part of `status` that describes the sweep."""
@@ -109,14 +117,12 @@ class Sweep(Component):
         gentle_ms = min(options.collect_quiet_ms, 1000 * self.records_of_last_pass / SWEEP_RECORDS_PER_S)
         return options.sweep_interval_ms or max(SWEEP_INTERVAL_MIN_MS, options.grace_ms // 8, gentle_ms)
 
-    async def _for_ever(self) -> None:
-        await pause(self._ports, self.interval_ms() * (0.1 + 0.9 * self._ports.rng.random()))
-        while not self._streamer.stopped:
-            begun_ms = self._ports.clock.monotonic_ms()
-            if not self._read_only_mode.broken:
-                await survive(self._ports, self.sweep_once())
-            elapsed_ms = self._ports.clock.monotonic_ms() - begun_ms
-            await pause(self._ports, max(SWEEP_PAUSE_MS, self.interval_ms() - elapsed_ms))
+    async def _sweep(self) -> float:
+        begun_ms = self._ports.clock.monotonic_ms()
+        if not self._read_only_mode.broken:
+            await self.sweep_once()
+        elapsed_ms = self._ports.clock.monotonic_ms() - begun_ms
+        return max(SWEEP_PAUSE_MS, self.interval_ms() - elapsed_ms)
 
     async def sweep_once(self) -> None:
         """Run one pass over all records. A disk failure is logged, and ends it early."""
@@ -138,7 +144,7 @@ class Sweep(Component):
             await self._walk(partition_range(first, partitions), pace)
             await self._walk(partition_range(0, first), pace)
         except StorageError as error:
-            log.error("cannot read all stored records: %s", error)
+            self._sweep_task.record_error(error, "cannot read all stored records")
             return
         for whole in (False, True):
             self._close_batch(whole)
@@ -269,36 +275,33 @@ class Sweep(Component):
         changed = [bucket for bucket in self._one_kept if bucket not in before]
         if changed:
             run(self._drop_siblings(changed))
-        if not self._clearing:
-            self._clearing = True
-            run(self._clear())
+        self._stray_task.wake()
 
-    async def _clear(self) -> None:
-        await survive(self._ports, self._clear_out())
-        self._clearing = False
-
-    async def _clear_out(self) -> None:
-        """Hand over strays until none is left, or another ring change begins."""
+    async def _clear_out(self) -> float | None:
+        """Hand over strays. Rounds repeat until none is left, or another ring change begins."""
+        if self._view.ring.transition is not None:
+            return None
         left = self.kept_no_more()
-        if left:
+        if left and not self._strays_left:
             log.info("handing over records of %d partitions that this node no longer replicates", len(left))
-        while (left or self._expects_withheld()) and self._view.ring.transition is None and not self._streamer.stopped:
-            read = 0
-            for partition in left:
-                if self._read_only_mode.broken or self._view.ring.transition is not None:
-                    break
-                replicas = [strays.all_replicas for strays in self._strays_of(partition)]
-                if not all(self._are_enough(sum(map(self._peers.usable, those)), those) for those in replicas):
-                    continue
-                try:
-                    read += await self._clear_partition(partition)
-                except StorageError as error:
-                    log.error("partition %d could not be cleared out: %s", partition, error)
-            # Pause in proportion to the records read. Otherwise, if a replica keeps refusing them, rereading large
-            # partitions would use a whole core.
-            rest_ms = 1000 * read / SWEEP_RECORDS_PER_S if read and self.kept_no_more() else 0
-            await pause(self._ports, max(CLEAR_INTERVAL_MS, min(rest_ms, SWEEP_INTERVAL_MIN_MS)))
-            left = self.kept_no_more()
+        self._strays_left = len(left)
+        if not left and not self._expects_withheld():
+            return None
+        read = 0
+        for partition in left:
+            if self._read_only_mode.broken or self._view.ring.transition is not None:
+                break
+            replicas = [strays.all_replicas for strays in self._strays_of(partition)]
+            if not all(self._are_enough(sum(map(self._peers.usable, those)), those) for those in replicas):
+                continue
+            try:
+                read += await self._clear_partition(partition)
+            except StorageError as error:
+                self._stray_task.record_error(error, f"partition {partition}")
+        # Pause in proportion to the records read. Otherwise, if a replica keeps refusing them, rereading large
+        # partitions would use a whole core.
+        rest_ms = 1000 * read / SWEEP_RECORDS_PER_S if read and self.kept_no_more() else 0
+        return max(CLEAR_INTERVAL_MS, min(rest_ms, SWEEP_INTERVAL_MIN_MS))
 
     async def _clear_partition(self, partition: int) -> int:
         """Hand over the strays of a partition, and return how many records were read. Raises `StorageError`."""

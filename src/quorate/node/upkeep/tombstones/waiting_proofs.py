@@ -88,6 +88,9 @@ class WaitingProofs:
     def is_due(self, now_ms: float) -> bool:
         return bool(self._proofs) and self._proofs[0].due_ms <= now_ms
 
+    def next_due_ms(self) -> float:
+        return self._proofs[0].due_ms
+
     def take(self) -> Proof:
         proof = self._proofs.popleft()
         for partition in proof.partitions:

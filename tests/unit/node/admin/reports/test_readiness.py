@@ -107,7 +107,7 @@ def test_nodes_that_all_lack_something_are_all_ready() -> None:
     cluster = SmallCluster()
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
     for node in cluster.nodes.values():
-        node.anti_entropy.stop()
+        node.ports.tasks["anti-entropy"].stop()
         node.bootstrap.begin()
     settle(cluster)
     assert not any(filled(cluster, number) for number in cluster.nodes)

@@ -140,7 +140,7 @@ def test_status_names_the_leaders():
 
 def fill_disks(cluster, *numbers):
     for number in numbers:
-        cluster.nodes[number].disk_watch.stop()
+        cluster.nodes[number].ports.tasks["disk-space"].stop()
         cluster.nodes[number].read_only_mode.enter(Cause.RESERVE_USED, "the disk is full")
 
 

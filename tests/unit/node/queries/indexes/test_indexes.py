@@ -224,7 +224,7 @@ def test_a_backfill_refuses_queries_and_continues_after_a_kill() -> None:
     cluster = MembershipCluster(1, partitions=256)
     fill(cluster)
     node = cluster.nodes[1]
-    node.indexes.backfill.stop()
+    node.ports.tasks["index-build"].stop()
     call(cluster, "KV.INDEX", "CREATE", "b", "n", "n", "NUMBER")
     assert isinstance(call(cluster, "KV.QUERY", "b", "n"), ReplyError)
     assert (indexes(cluster)[0]["state"], indexes(cluster)[0]["progress"]) == ("building", 0)
@@ -296,7 +296,7 @@ def test_what_is_refused() -> None:
 def test_an_index_is_not_ready_while_a_silent_node_may_be_building_it() -> None:
     cluster = MembershipCluster(3)
     fill(cluster)
-    cluster.nodes[3].indexes.backfill.stop()
+    cluster.nodes[3].ports.tasks["index-build"].stop()
     call(cluster, "KV.INDEX", "CREATE", "b", "n", "n", "NUMBER")
     cluster.world.run(2_000)
     cluster.muted.add(3)

@@ -1,0 +1,18 @@
+"""Lets a background task (`base.tasks`) wait for a blocking call."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TypeVar
+
+from quorate.base.steps import Wait
+
+T = TypeVar("T")
+
+
+async def in_thread(function: Callable[..., T], *arguments: object) -> T:
+    """Like `asyncio.to_thread`, for the coroutines of `base.steps`."""
+    future = asyncio.get_running_loop().run_in_executor(None, function, *arguments)
+    await Wait[object](future.add_done_callback)
+    return future.result()
