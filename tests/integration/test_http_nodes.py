@@ -50,6 +50,10 @@ def test_a_rolling_restart_can_go_by_readyz(make_cluster: MakeCluster) -> None:
         eventually("the node is ready", lambda number=number: ask(cluster, number, "GET", "/readyz").status == 200)  # type: ignore[misc]
         hints = ask(cluster, number, "GET", "/v1/cluster/hints").json()
         assert hints["hints"] == 0, "it has all that it missed"
+        tasks = ask(cluster, number, "GET", "/v1/cluster/tasks").json()["nodes"][f"n{number}"]
+        assert {"hinted-handoff", "dynamodb-tables", "store-files"} <= {
+            one["name"] for one in tasks if not one["errors"]
+        }
         others = [other for other in (1, 2, 3) if other != number]
         assert [ask(cluster, other, "GET", "/readyz").status for other in others] == [200, 200]
 

@@ -49,6 +49,7 @@ GROUPS: dict[str, dict[str, tuple[str, str]]] = {
         "where": ("inspection.status", "Show the replicas of a key, and what each has stored."),
         "top": ("inspection.top", "Show hot keys, large keys and slow commands."),
         "hints": ("inspection.status", "Show the writes that are stored for unreachable nodes."),
+        "tasks": ("inspection.tasks", "Show background tasks and their errors."),
         "staleness": ("inspection.staleness", "Estimate how soon reads see writes, for every r and w."),
     },
     "Change the members": {

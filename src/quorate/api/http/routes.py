@@ -256,6 +256,8 @@ ROUTES: tuple[Route, ...] = (
           reports.TransfersDocument),
     _look("/v1/cluster/hints", "getHints", "The hints on each node.", cluster.get_hints, Need.ADMIN,
           reports.HintsDocument),
+    _look("/v1/cluster/tasks", "getTasks", "Each node's background tasks.", cluster.get_tasks, Need.ADMIN,
+          reports.TasksDocument),
     _look("/v1/cluster/repair", "getRepair", "This node's repair progress.", cluster.get_repair, Need.ADMIN,
           reports.RepairDocument),
     _look("/v1/cluster/top", "getTop", "Hot keys, large keys and slow commands.", cluster.get_top, Need.ADMIN,

@@ -49,7 +49,7 @@ def problems_of(document: Document) -> list[str]:
     if (age_s := backup_age_s(document) or 0) > BACKUP_OVERDUE_S:
         lines.append(f"The last good backup is {duration_text(age_s)} old. Check the job that runs `quorate backup`.")
     lines += [f"{seen_by} sees {names_text(names)} as {state}: {reason}" for (state, reason), names in seen.items()]
-    return lines + others + regions_behind(document) + _backlog(reports) + _awaited(document)
+    return lines + others + _failing_tasks(reports) + regions_behind(document) + _backlog(reports) + _awaited(document)
 
 
 def backup_age_s(document: Document) -> float | None:
@@ -78,6 +78,14 @@ def warning_text(warning: Document) -> str:
 def is_refused(warning: Document) -> bool:
     """True if the warning means that the bucket refuses all requests until an operator acts."""
     return bool(warning.get("refused"))
+
+
+def _failing_tasks(reports: dict[str, Document]) -> list[str]:
+    return [
+        f"{name} has failing background tasks: {names_text(failing)}. `quorate tasks` shows the errors."
+        for name, report in reports.items()
+        if (failing := [task["name"] for task in report.get("tasks", []) if task["state"] == "failing"])
+    ]
 
 
 def _backlog(reports: dict[str, Document]) -> list[str]:

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 UNLIMITED_WIDTH = 10_000
 _STATE_STYLES = {"up": "green", "fenced": "red", "silent": "yellow", "unreachable": "red", "down": "red"}
+_STATE_STYLES |= {"running": "green", "scheduled": "green", "idle": "dim", "failing": "red"}
 NAMES_SHOWN_MAX = 6
 
 

@@ -16,6 +16,7 @@ import { drawNodes } from "./nodes.js";
 import { drawRegions } from "./regions.js";
 import { followRing, setUpRing } from "./ring.js";
 import { drawStaleness } from "./staleness.js";
+import { drawTasks } from "./tasks.js";
 import { setUpTables } from "./tables.js";
 
 const POLL_MS = 1000;
@@ -63,6 +64,7 @@ async function poll() {
   if (view === "overview") await Promise.all([drawHistory(cluster), drawLocal(cluster.seen_by)]);
   if (view === "activity") await drawActivity();
   if (view === "cluster") {
+    drawTasks(cluster.members);
     drawStaleness(performance.now());
     drawMembers(await members(), cluster.partitions, transfers.plan, settings.buckets);
   }

@@ -52,6 +52,8 @@ function ofNodes(cluster, down) {
     if (report.state === "up" && opinion && opinion.state !== "up") add("info", `${cluster.seen_by} sees ${name} as ${opinion.state}: ${opinion.reason}.`);
     if (report.partial_transactions) add("error", `${name}: ${report.partial_transactions}.`);
     if (report.store_damage) add("warning", `${name}: ${report.store_damage}`);
+    const failing = (report.tasks ?? []).filter((task) => task.state === "failing");
+    if (failing.length) add("warning", `${name} has failing background tasks: ${names(failing)}.`, "The Cluster page and `quorate tasks` show the errors.");
     if (report.disk_free_fraction < DISK_LOW) add("warning", `The disk of ${name} has ${Math.round(100 * report.disk_free_fraction)} % free.`, "Free some space, run `quorate compact`, or add a node.");
     const awaited = report.filling_waits_for?.length ? `It waits for ${report.filling_waits_for.join(", ")}.` : "";
     if (report.partitions_being_filled) add("info", `${name} is bootstrapping: ${counted(report.partitions_being_filled, "partition")} left.`, awaited);

@@ -11,6 +11,7 @@ import msgspec
 
 from quorate.base.feature_level import FIRST_LEVEL
 from quorate.base.members import Member
+from quorate.base.tasks import TaskReport
 from quorate.metadata.plans.losses import Loss
 from quorate.metadata.plans.risks import Risk
 
@@ -125,6 +126,14 @@ class HintsDocument(msgspec.Struct, frozen=True):
     """The hints on each node; null if it did not answer."""
     homes: dict[str, HomeHints]
     """The hints on all nodes added up, by the name of the member that they are for."""
+
+
+class TasksDocument(msgspec.Struct, frozen=True):
+    """The background tasks of all nodes."""
+
+    nodes: dict[str, list[TaskReport]]
+    missing: dict[str, str]
+    """The nodes whose tasks are unknown, each with the reason."""
 
 
 class Measurements(msgspec.Struct, frozen=True):
@@ -246,6 +255,20 @@ class PlanDocument(msgspec.Struct, frozen=True):
     """If a region is added or removed, what happens to its data and its clients."""
     losses: list[Loss] = []
     """The buckets that would or might lose data, because members that store it are permanently down."""
+
+
+def tasks_document(status: dict[str, Any]) -> dict[str, Any]:
+    """Extract a `TasksDocument` from the document of `Store.status`."""
+    nodes, missing = {}, {}
+    for member in status["members"]:
+        name, report = member["name"], member["report"]
+        if "tasks" in report:
+            nodes[name] = report["tasks"]
+        elif "version" in report:
+            missing[name] = f"Quorate {report['version']} does not report tasks"
+        else:
+            missing[name] = report["reason"]
+    return {"nodes": nodes, "missing": missing}
 
 
 def hints_document(status: dict[str, Any]) -> dict[str, Any]:

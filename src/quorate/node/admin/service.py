@@ -1,8 +1,11 @@
 """Assembles the components of membership, and notifies each of them of every new ring."""
 
 from __future__ import annotations
+
 from collections.abc import Callable
 from functools import partial
+from typing import Final
+
 from quorate.base.members import Member
 from quorate.dynamo.gossip.answers import serve
 from quorate.dynamo.gossip.gossiper import GossipRounds
@@ -29,7 +32,6 @@ from quorate.node.consistent.transactions.trace_survey import TraceSurvey
 from quorate.node.queries.listing.scanner import Scanner
 from quorate.node.upkeep.buckets.conversion import Conversion
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
-from typing import Final
 
 LINGER_MAX_MS: Final = 1_800_000.0
 """How long a member that has left in an orderly way may stay connected to hand over its hints. No limit applies to a

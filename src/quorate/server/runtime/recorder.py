@@ -1,27 +1,21 @@
 """Measures the lag of the event loop, and keeps a node's last hour of figures and log lines for the dashboard."""
 
 from __future__ import annotations
+
+import logging
+import time
 from collections import deque
 from collections.abc import Callable
+from typing import Final, NamedTuple
+
 from quorate._platform import resident_bytes
 from quorate.base.errors import StorageError
-from quorate.base.measures import LatencyHistogram
-from quorate.base.measures import quantile_ms
+from quorate.base.measures import LatencyHistogram, quantile_ms
 from quorate.base.node_ports import Ports
-from quorate.interface.reports.activity import EVENTS_MAX
-from quorate.interface.reports.activity import Event
-from quorate.interface.reports.activity import LastBackup
-from quorate.interface.reports.activity import NodeHistory
-from quorate.interface.reports.activity import POINTS_MAX
-from quorate.interface.reports.activity import Point
-from quorate.interface.reports.activity import STEP_MS
+from quorate.interface.reports.activity import EVENTS_MAX, POINTS_MAX, STEP_MS, Event, LastBackup, NodeHistory, Point
 from quorate.interface.reports.command_log import CommandLog
 from quorate.node.admin.reports.activity_survey import ActivityReports
 from quorate.node.node import Node
-from typing import Final
-from typing import NamedTuple
-import logging
-import time
 
 EVENT_CHARACTERS_MAX: Final = 500
 _FAILURES: Final = ("unavailable", "overloaded", "unknown")

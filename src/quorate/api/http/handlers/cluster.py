@@ -12,7 +12,7 @@ from quorate.api.http.call import Call, answer_of, ask, json_answer
 from quorate.api.http.problems import Problem
 from quorate.interface.local_control import LocalAction, LocalNodes, LocalRefusal
 from quorate.interface.reports.activity import Activity
-from quorate.interface.reports.documents import RingDocument, hints_document
+from quorate.interface.reports.documents import RingDocument, hints_document, tasks_document
 from quorate.metadata.contents import read_ring
 
 _LOCAL_PROBLEMS = {"unknown": "not-found", "refused": "refused", "unavailable": "unavailable"}
@@ -47,6 +47,10 @@ async def get_repair(call: Call) -> web.StreamResponse:
 
 async def get_hints(call: Call) -> web.StreamResponse:
     return json_answer(hints_document((await ask(call.store.status)).document))
+
+
+async def get_tasks(call: Call) -> web.StreamResponse:
+    return json_answer(tasks_document((await ask(call.store.status)).document))
 
 
 async def get_where(call: Call) -> web.StreamResponse:

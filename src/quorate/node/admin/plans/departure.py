@@ -14,14 +14,15 @@ It does not wait for records that may hold half a transaction, which it must kee
 """
 
 from __future__ import annotations
+
+import logging
 from collections.abc import Callable
+from typing import Final
+
 from quorate.base.limits import RING_POLL_INTERVAL_MS
-from quorate.dynamo.ring.transition import Stage
-from quorate.dynamo.ring.transition import Transition
+from quorate.dynamo.ring.transition import Stage, Transition
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from typing import Final
-import logging
 
 log = logging.getLogger(__name__)
 

@@ -17,30 +17,28 @@ the next stage (`node.consistent.transactions.emptied_check`).
 """
 
 from __future__ import annotations
+
+import logging
+import math
 from collections.abc import Callable
+from typing import Any, Final
+
 from msgspec.structs import replace
+
 from quorate.base.errors import CallerError
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.ring.transition import Stage
 from quorate.metadata.contents import ClusterMetadata
-from quorate.metadata.messages import StandingAsk
-from quorate.metadata.messages import StandingReply
-from quorate.metadata.plans.advance import Waiting
-from quorate.metadata.plans.advance import may_advance
-from quorate.metadata.plans.advance import readers_away
-from quorate.metadata.plans.succession import advanced
-from quorate.metadata.plans.succession import taken_back
+from quorate.metadata.messages import StandingAsk, StandingReply
+from quorate.metadata.plans.advance import Waiting, may_advance, readers_away
+from quorate.metadata.plans.succession import advanced, taken_back
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
 from quorate.node.common.ring.obstacles import blocked_by
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
-from typing import Any
-from typing import Final
-import logging
-import math
 
 log = logging.getLogger(__name__)
 

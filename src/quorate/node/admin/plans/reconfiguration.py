@@ -6,69 +6,49 @@ A *plan* is a staged change of the ring, such as a join. The command `plan` only
 """
 
 from __future__ import annotations
-from collections.abc import Callable
-from collections.abc import Iterable
-from collections.abc import Sequence
+
+import logging
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from typing import Any, Final
+
+import msgspec
 from msgspec.structs import replace
+
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.members import Member
 from quorate.base.plain_text import shell_word
-from quorate.dynamo.ring.buckets import BucketTable
-from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
-from quorate.dynamo.ring.transition import StagedRing
-from quorate.dynamo.ring.transition import side_of
-from quorate.interface.partial_transactions import Survey
-from quorate.interface.partial_transactions import refusal
-from quorate.interface.partial_transactions import remedied
-from quorate.interface.partial_transactions import remedy_warnings
-from quorate.interface.store import Admin
-from quorate.interface.store import MembershipChange
-from quorate.interface.store import NO_REMEDY
-from quorate.interface.store import Remedy
-from quorate.metadata.contents import ClusterMetadata
-from quorate.metadata.contents import of_value
+from quorate.dynamo.ring.transition import StagedRing, side_of
+from quorate.interface.partial_transactions import Survey, refusal, remedied, remedy_warnings
+from quorate.interface.store import NO_REMEDY, Admin, MembershipChange, Remedy
+from quorate.metadata.contents import ClusterMetadata, of_value
 from quorate.metadata.placement.stages import move_member
-from quorate.metadata.plans.losses import displacement_warnings
-from quorate.metadata.plans.losses import loss_warnings
-from quorate.metadata.plans.losses import losses
-from quorate.metadata.plans.plan import Plan
-from quorate.metadata.plans.plan import plan_join
-from quorate.metadata.plans.plan import plan_leave
-from quorate.metadata.plans.plan import plan_relocate
-from quorate.metadata.plans.plan import plan_rename
-from quorate.metadata.plans.plan import plan_replace
-from quorate.metadata.plans.plan import plan_weight
-from quorate.metadata.plans.region_changes import check_kept
-from quorate.metadata.plans.region_changes import check_unnamed
-from quorate.metadata.plans.region_changes import consequences
-from quorate.metadata.plans.region_changes import members_in
+from quorate.metadata.plans.losses import displacement_warnings, loss_warnings, losses
+from quorate.metadata.plans.plan import (
+    Plan,
+    plan_join,
+    plan_leave,
+    plan_relocate,
+    plan_rename,
+    plan_replace,
+    plan_weight,
+)
+from quorate.metadata.plans.region_changes import check_kept, check_unnamed, consequences, members_in
 from quorate.metadata.plans.risks import refused_for_good
-from quorate.metadata.plans.succession import forced
-from quorate.metadata.plans.succession import plan_with_copies
-from quorate.metadata.plans.succession import started
-from quorate.metadata.plans.succession import taken_back
+from quorate.metadata.plans.succession import forced, plan_with_copies, started, taken_back
 from quorate.metadata.workers import called
 from quorate.net.waits import run
-from quorate.node.admin.plans.candidates import Candidates
-from quorate.node.admin.plans.candidates import as_member
+from quorate.node.admin.plans.candidates import Candidates, as_member
 from quorate.node.admin.plans.progress import Progress
 from quorate.node.admin.plans.reachable_members import find_reachable
-from quorate.node.common.component import Component
-from quorate.node.common.component import Reply
-from quorate.node.common.component import run_command
+from quorate.node.common.component import Component, Reply, run_command
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
-from quorate.node.common.ring.obstacles import no_majority
-from quorate.node.common.ring.obstacles import obstructs
-from quorate.node.common.ring.obstacles import removal_of
+from quorate.node.common.ring.obstacles import no_majority, obstructs, removal_of
 from quorate.node.consistent.transactions.trace_survey import TraceSurvey
-from typing import Any
-from typing import Final
-import logging
-import msgspec
 
 log = logging.getLogger(__name__)
 

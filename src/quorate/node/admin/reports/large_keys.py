@@ -6,31 +6,26 @@ the partitions of which this node is the first reachable replica.
 """
 
 from __future__ import annotations
+
 from contextlib import suppress
 from itertools import groupby
+from typing import Final
+
+import msgspec
+
 from quorate.base.errors import StorageError
-from quorate.base.keyspace import bucket_name
-from quorate.base.keyspace import bucket_of_storage_key
-from quorate.base.keyspace import split_storage_key
-from quorate.base.keyspace import storage_key
+from quorate.base.keyspace import bucket_name, bucket_of_storage_key, split_storage_key, storage_key
 from quorate.base.limits import MIB
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import decode_record
-from quorate.interface.reports.activity import LargeKey
-from quorate.interface.reports.activity import TOP_MAX
-from quorate.interface.reports.activity import text_of
+from quorate.interface.reports.activity import TOP_MAX, LargeKey, text_of
 from quorate.net.waits import pause
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.replica.streamer import Chunk
-from quorate.replica.streamer import RangeStreamer
-from quorate.replica.streamer import partition_range
+from quorate.replica.streamer import Chunk, RangeStreamer, partition_range
 from quorate.storage.envelope import unpack
-from quorate.values.key_summary import KeySummary
-from quorate.values.key_summary import summary_of
+from quorate.values.key_summary import KeySummary, summary_of
 from quorate.values.plain.results import got
-from typing import Final
-import msgspec
 
 CHUNK_PAUSE_MS: Final = 5
 SEARCH_VALID_MS: Final = 60_000

@@ -7,37 +7,34 @@ then until all members have twice reported that they hold no undelivered attempt
 """
 
 from __future__ import annotations
+
 from collections.abc import Sequence
+from typing import Final, NamedTuple
+
 from quorate.base.errors import StorageError
-from quorate.base.limits import DEDUPLICATION_ANSWERS_MAX
-from quorate.base.limits import DEDUPLICATION_ASKED_MAX
-from quorate.base.limits import DEDUPLICATION_STEP_ROWS
-from quorate.base.limits import DEDUPLICATION_WAIT_MS
+from quorate.base.limits import (
+    DEDUPLICATION_ANSWERS_MAX,
+    DEDUPLICATION_ASKED_MAX,
+    DEDUPLICATION_STEP_ROWS,
+    DEDUPLICATION_WAIT_MS,
+)
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.load import Load
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record import Dot
-from quorate.dynamo.versions.record import Record
-from quorate.dynamo.versions.record import VersionVector
-from quorate.dynamo.versions.record import encode_record
+from quorate.dynamo.versions.record import Dot, Record, VersionVector, encode_record
 from quorate.metadata.view import NodeView
 from quorate.net.messages import Status
-from quorate.net.waits import admission
-from quorate.net.waits import pause
+from quorate.net.waits import admission, pause
 from quorate.node.common.parts.messages import BacklogAsk
 from quorate.node.common.parts.peers import NodePeers
-from quorate.replica.retries.deduplication import attempts_in_doubt
-from quorate.replica.retries.deduplication import covered
+from quorate.replica.retries.deduplication import attempts_in_doubt, covered
 from quorate.replica.retries.deduplication_store import ENTRY_ROWS
-from quorate.replica.retries.messages import DeduplicationAsk
-from quorate.replica.retries.messages import DeduplicationReply
+from quorate.replica.retries.messages import DeduplicationAsk, DeduplicationReply
 from quorate.replica.storage import NodeStorage
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
-from typing import Final
-from typing import NamedTuple
 
 _PASS_INTERVAL_MS: Final = 500
 _BACKGROUND_MS: Final = 5_000

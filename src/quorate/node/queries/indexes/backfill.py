@@ -5,26 +5,21 @@ loop, so no other write comes in between. A record that is still queued for writ
 """
 
 from __future__ import annotations
+
+import logging
 from collections.abc import Iterator
 from itertools import islice
+from typing import Final
+
 from quorate.base.errors import StorageError
-from quorate.base.keyspace import bucket_prefixes
-from quorate.base.keyspace import prefix_end
-from quorate.base.limits import SCAN_CHUNK_BYTES
-from quorate.base.limits import SCAN_CHUNK_RECORDS
-from quorate.base.ports import Space
-from quorate.base.ports import WriteOperation
-from quorate.net.waits import admission
-from quorate.net.waits import pause
+from quorate.base.keyspace import bucket_prefixes, prefix_end
+from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
+from quorate.base.ports import Space, WriteOperation
+from quorate.net.waits import admission, pause
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.queries.indexes.builds import BUILD_BYTES
-from quorate.node.queries.indexes.builds import Build
-from quorate.node.queries.indexes.builds import DONE
-from quorate.node.queries.indexes.builds import ROWS
+from quorate.node.queries.indexes.builds import BUILD_BYTES, DONE, ROWS, Build
 from quorate.node.queries.indexes.entries import IndexEntries
-from typing import Final
-import logging
 
 log = logging.getLogger(__name__)
 

@@ -8,40 +8,30 @@ readers of the asking node. Watches live only in memory, so readers never wait l
 """
 
 from __future__ import annotations
+
 from collections.abc import Callable
 from functools import partial
 from itertools import islice
 from math import inf
+from typing import Final
+
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
-from quorate.base.limits import SCAN_CHUNK_BYTES
-from quorate.base.limits import SCAN_CHUNK_RECORDS
-from quorate.base.ports import Space
-from quorate.base.ports import WriteOperation
-from quorate.dynamo.gossip.answers import Answers
-from quorate.dynamo.gossip.answers import GatherOperation
-from quorate.interface.feeds import FeedList
-from quorate.interface.feeds import FeedRequest
-from quorate.interface.feeds import POLL_MS
-from quorate.interface.feeds import Position
-from quorate.interface.feeds import START_AGAIN
+from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
+from quorate.base.ports import Space, WriteOperation
+from quorate.dynamo.gossip.answers import Answers, GatherOperation
+from quorate.interface.feeds import POLL_MS, START_AGAIN, FeedList, FeedRequest, Position
 from quorate.net.dispatch import ignoring_age
 from quorate.net.messages import Status
-from quorate.net.waits import Wait
-from quorate.net.waits import admission
+from quorate.net.waits import Wait, admission
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.queries.indexes.backfill import RECORDS_PER_OPERATION
-from quorate.node.queries.indexes.backfill import RETRY_MS
-from quorate.node.queries.indexes.coverage import complete
-from quorate.node.queries.indexes.coverage import uncovered
+from quorate.node.queries.indexes.coverage import complete, uncovered
 from quorate.node.queries.indexes.entries import IndexEntries
 from quorate.node.queries.indexes.feed_list import Feed
-from quorate.node.queries.indexes.messages import FeedAsk
-from quorate.node.queries.indexes.messages import FeedChanged
-from quorate.node.queries.indexes.messages import FeedReply
+from quorate.node.queries.indexes.messages import FeedAsk, FeedChanged, FeedReply
 from quorate.node.queries.listing.scanner import Scanner
-from typing import Final
 
 BUILDING: Final = "the change feed is still listing the bucket's keys; `quorate feed show` shows when it is ready"
 

@@ -7,38 +7,30 @@ When a row is due, the key's first usable replica reads the key from a quorum, s
 """
 
 from __future__ import annotations
-from collections.abc import Callable
-from collections.abc import Iterable
-from collections.abc import Mapping
+
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from itertools import islice
-from quorate.base.errors import DamagedRecord
-from quorate.base.errors import StorageError
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
-from quorate.base.keyspace import bucket_name
-from quorate.base.keyspace import is_storage_key
-from quorate.base.keyspace import prefix_end
-from quorate.base.keyspace import split_storage_key
-from quorate.base.limits import SCAN_CHUNK_BYTES
-from quorate.base.limits import SCAN_CHUNK_RECORDS
+from quorate.base.keyspace import bucket_name, is_storage_key, prefix_end, split_storage_key
+from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space
-from quorate.dynamo.requests import GetRequest
-from quorate.dynamo.requests import GetResult
+from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.versions.record import decode_record
 from quorate.interface.notifications.protocol import Event
-from quorate.net.waits import Wait
-from quorate.net.waits import admission
-from quorate.net.waits import together
+from quorate.net.waits import Wait, admission, together
 from quorate.node.common.context import NodeContext
 from quorate.storage.commit_queue import no_waiter
-from quorate.storage.element_types import Expiry
-from quorate.storage.element_types import Paged
+from quorate.storage.element_types import Expiry, Paged
 from quorate.storage.envelope import unpack
 from quorate.values.elements.elements import HASH
 from quorate.values.expiry.fields import summary_of
 from quorate.values.plain.results import got
-from typing import Final
-import msgspec
 
 ROWS: Final = b"expiries "
 """Followed by the run, the time and the storage key."""

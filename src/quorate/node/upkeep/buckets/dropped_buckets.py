@@ -13,24 +13,23 @@ removed when every member has done so.
 """
 
 from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
 from quorate.base.errors import DamagedRecord
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.gossip.answers import serve
+from quorate.dynamo.gossip.answers import answers, serve
 from quorate.node.common.buckets.lone_writes import LoneWrites
-from quorate.node.common.buckets.messages import DroppedAsk
-from quorate.node.common.buckets.messages import DroppedReply
+from quorate.node.common.buckets.messages import DroppedAsk, DroppedReply
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.transactions.recovery import Recovery
 from quorate.node.upkeep.buckets.late_writes import LateWrites
-from quorate.replica.streamer import Copy
-from quorate.replica.streamer import RangeStreamer
-from quorate.replica.streamer import range_of
+from quorate.replica.streamer import Copy, RangeStreamer, range_of
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.registers.registers import pending_in
-from typing import Final
-import msgspec
 
 RETRY_MS: Final = 1_000
 PASS_INTERVAL_MS: Final = 600_000

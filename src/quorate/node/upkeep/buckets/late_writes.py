@@ -6,39 +6,36 @@ Neither is removed until the copying ends (`LoneSpans.holds`). Copying a write t
 """
 
 from __future__ import annotations
+
+import logging
 from functools import partial
-from quorate.base.errors import DamagedRecord
-from quorate.base.errors import Overloaded
-from quorate.base.keyspace import ALL_BUCKETS
-from quorate.base.keyspace import bucket_epoch_of
-from quorate.base.keyspace import bucket_name
-from quorate.base.keyspace import bucket_of_storage_key
-from quorate.base.keyspace import is_storage_key
-from quorate.base.keyspace import split_storage_key
-from quorate.base.keyspace import storage_key
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, Overloaded
+from quorate.base.keyspace import (
+    ALL_BUCKETS,
+    bucket_epoch_of,
+    bucket_name,
+    bucket_of_storage_key,
+    is_storage_key,
+    split_storage_key,
+    storage_key,
+)
 from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.versions.record import decode_record
-from quorate.dynamo.versions.record import encode_record
-from quorate.metadata.bucket_epochs import BucketEpochs
-from quorate.metadata.bucket_epochs import ENTRIES_MAX
+from quorate.dynamo.versions.record import decode_record, encode_record
+from quorate.metadata.bucket_epochs import ENTRIES_MAX, BucketEpochs
 from quorate.net.waits import pause
 from quorate.node.common.buckets.lone_writes import LoneWrites
-from quorate.node.common.buckets.messages import ContactAsk
-from quorate.node.common.buckets.messages import ContactReply
+from quorate.node.common.buckets.messages import ContactAsk, ContactReply
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.replica.late_write_rules import LoneSpan
-from quorate.replica.late_write_rules import joined
-from quorate.replica.late_write_rules import written_in
-from quorate.replica.streamer import Copy
-from quorate.replica.streamer import RangeStreamer
-from quorate.replica.streamer import range_of
+from quorate.replica.late_write_rules import LoneSpan, joined, written_in
+from quorate.replica.streamer import Copy, RangeStreamer, range_of
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.collections.partial_records import paged_if_large
 from quorate.values.pages.missing import PagesMissing
-from typing import Final
-import logging
-import msgspec
 
 log = logging.getLogger(__name__)
 

@@ -14,33 +14,28 @@ step 2 removes the old records that the other replicas lack (`node.upkeep.tombst
 """
 
 from __future__ import annotations
+
 from bisect import bisect_left
-from collections.abc import Callable
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Final
+
 from msgspec.structs import replace
-from quorate.base.errors import CallerError
-from quorate.base.errors import StorageError
-from quorate.base.keyspace import ALL_BUCKETS
-from quorate.base.keyspace import bucket_name
-from quorate.base.keyspace import bucket_of_storage_key
-from quorate.base.keyspace import bucket_prefixes
-from quorate.base.keyspace import prefix_end
+
+from quorate.base.errors import CallerError, StorageError
+from quorate.base.keyspace import ALL_BUCKETS, bucket_name, bucket_of_storage_key, bucket_prefixes, prefix_end
 from quorate.base.ports import Space
-from quorate.dynamo.gossip.answers import answers_with_own
-from quorate.dynamo.gossip.answers import serve
+from quorate.dynamo.gossip.answers import answers_with_own, serve
 from quorate.dynamo.ring.buckets import BucketSettings
 from quorate.metadata.bucket_epochs import FREED_TOGETHER_MAX
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.net.waits import pause
-from quorate.node.common.buckets.messages import VacantAsk
-from quorate.node.common.buckets.messages import VacantReply
+from quorate.node.common.buckets.messages import VacantAsk, VacantReply
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.confirmation import known_everywhere
 from quorate.node.common.ring.decisions import RingDecisions
-from typing import Final
 
 LOOK_INTERVAL_MS: Final = 1_000
 IDLE_INTERVAL_MS: Final = 30_000

@@ -25,22 +25,19 @@ Invariant: after a crash the work begins again, because the stamps show the miss
 """
 
 from __future__ import annotations
+
+import logging
 from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
 from quorate.base.errors import StorageError
-from quorate.base.keyspace import bucket_name
-from quorate.base.keyspace import bucket_of_storage_key
-from quorate.base.keyspace import is_storage_key
-from quorate.base.keyspace import storage_key
+from quorate.base.keyspace import bucket_name, bucket_of_storage_key, is_storage_key, storage_key
 from quorate.base.limits import COLLECT_TIMEOUT_MS
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.messages import HintedRead
-from quorate.dynamo.quorum.messages import HintedWrite
-from quorate.dynamo.quorum.messages import Read
-from quorate.dynamo.quorum.messages import ReadReply
-from quorate.dynamo.quorum.messages import Write
-from quorate.dynamo.quorum.messages import WriteReply
-from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, ReadReply, Write, WriteReply
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
 from quorate.dynamo.versions.record import decode_record
 from quorate.metadata.current_ring import HESITATION_MS
 from quorate.net.messages import Status
@@ -49,20 +46,12 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.introductions.introductions import Introductions
 from quorate.node.common.introductions.messages import StoreState
 from quorate.node.upkeep.tombstones.rules import may_be_collected
-from quorate.replica.streamer import Copy
-from quorate.replica.streamer import RangeStreamer
-from quorate.replica.streamer import range_of
-from quorate.replica.tombstones.stamps import FOUNDER
-from quorate.replica.tombstones.stamps import NONE
-from quorate.replica.tombstones.stamps import Stamps
+from quorate.replica.streamer import Copy, RangeStreamer, range_of
+from quorate.replica.tombstones.stamps import FOUNDER, NONE, Stamps
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.crdt.messages import PartialWrite
-from quorate.values.registers.register_types import Ballot
-from quorate.values.registers.register_types import NO_BALLOT
+from quorate.values.registers.register_types import NO_BALLOT, Ballot
 from quorate.values.registers.registers import decode_register
-from typing import Final
-import logging
-import msgspec
 
 log = logging.getLogger(__name__)
 

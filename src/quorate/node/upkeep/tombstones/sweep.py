@@ -13,49 +13,40 @@ a random partition, in case the node restarts often. Neither a bad record nor a 
 """
 
 from __future__ import annotations
+
+import logging
 from collections.abc import Callable
-from quorate.base.errors import DamagedRecord
-from quorate.base.errors import StorageError
+from typing import Any
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.keyspace import storage_key
-from quorate.base.limits import COLLECT_BATCH_ENTRIES
-from quorate.base.limits import COLLECT_TIMEOUT_MS
-from quorate.base.limits import SCAN_CHUNK_BYTES
-from quorate.base.limits import SCAN_RECORDS_PER_OPERATION
-from quorate.base.limits import SWEEP_CHUNK_RECORDS
-from quorate.base.limits import SWEEP_INTERVAL_MIN_MS
-from quorate.base.limits import SWEEP_PAUSE_MS
-from quorate.base.limits import SWEEP_RECORDS_PER_S
+from quorate.base.limits import (
+    COLLECT_BATCH_ENTRIES,
+    COLLECT_TIMEOUT_MS,
+    SCAN_CHUNK_BYTES,
+    SCAN_RECORDS_PER_OPERATION,
+    SWEEP_CHUNK_RECORDS,
+    SWEEP_INTERVAL_MIN_MS,
+    SWEEP_PAUSE_MS,
+    SWEEP_RECORDS_PER_S,
+)
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.dynamo.ring.view import BucketView
-from quorate.dynamo.ring.view import Placement
-from quorate.dynamo.versions.record import Record
-from quorate.dynamo.versions.record import decode_record
-from quorate.dynamo.versions.record import encode_record
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import Status
-from quorate.net.waits import admission
-from quorate.net.waits import run
+from quorate.net.waits import admission, run
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.upkeep.tombstones.collector import TombstoneCollector
-from quorate.node.upkeep.tombstones.rules import collectable
-from quorate.node.upkeep.tombstones.rules import collected
-from quorate.node.upkeep.tombstones.waiting_proofs import Batch
-from quorate.node.upkeep.tombstones.waiting_proofs import Entry
-from quorate.replica.streamer import Chunk
-from quorate.replica.streamer import Copy
-from quorate.replica.streamer import Pace
-from quorate.replica.streamer import Range
-from quorate.replica.streamer import RangeStreamer
-from quorate.replica.streamer import partition_range
-from quorate.replica.streamer import range_of
+from quorate.node.upkeep.tombstones.rules import collectable, collected
+from quorate.node.upkeep.tombstones.waiting_proofs import Batch, Entry
+from quorate.replica.streamer import Chunk, Copy, Pace, Range, RangeStreamer, partition_range, range_of
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.registers.register_types import NO_BALLOT
-from quorate.values.registers.registers import decode_register
-from quorate.values.registers.registers import pending_in
+from quorate.values.registers.registers import decode_register, pending_in
 from quorate.values.versions.algebra import resolve_last_write_wins
-from typing import Any
-import logging
-import msgspec
 
 log = logging.getLogger(__name__)
 

@@ -1,0 +1,58 @@
+"""`quorate tasks` and `quorate status`, on the reports of a cluster in which a task fails."""
+
+import json
+
+import pytest
+
+from quorate.base.errors import StorageError
+from quorate.cli.inspection.problems import problems_of
+from quorate.cli.main import run
+from tests.unit.cli.scripted_node import ScriptedNode
+from tests.unit.small_cluster import SmallCluster
+
+
+@pytest.fixture(scope="module")
+def status():
+    """n2 cannot read its store, n3 is of the previous release, and n4 is down."""
+
+    def scan(*_):
+        raise StorageError("bad \x1b[2J block")
+
+    cluster = SmallCluster(size=4, partitions=8)
+    cluster.kill(4)
+    cluster.nodes[2].ports.engine.scan = scan
+    cluster.nodes[2].trees.rebuild(0)
+    cluster.world.run(100)
+    document = cluster.call(cluster.nodes[1].status).document
+    older = document["members"][2]["report"]
+    del older["tasks"]
+    older["version"] = "0.11.0"
+    return document
+
+
+@pytest.fixture
+def address(status):
+    body = json.dumps(status).encode()
+    node = ScriptedNode(lambda command: b"$%d\r\n%b\r\n" % (len(body), body))
+    yield node.address
+    node.close()
+
+
+def test_json_has_the_failing_task_and_the_nodes_that_report_none(address, capfd):
+    assert run(["tasks", "--json", "--node", address]) == 1
+    found = json.loads(capfd.readouterr().out)
+    failing = [(node, one["name"]) for node, tasks in found["nodes"].items() for one in tasks if one["errors"]]
+    assert failing == [("n2", "merkle-trees")]
+    assert list(found["missing"]) == ["n3", "n4"] and "0.11.0" in found["missing"]["n3"]
+
+
+@pytest.mark.parametrize("flags", [[], ["--all"]])
+def test_text_escapes_errors_and_shows_idle_tasks_on_request(address, capfd, flags):
+    assert run(["tasks", *flags, "--node", address]) == 1
+    text = capfd.readouterr().out
+    assert "[2J block" in text and "\x1b[2J" not in text
+    assert ("index-build" in text) == bool(flags)
+
+
+def test_status_lists_a_failing_task_as_a_problem(status):
+    assert any("merkle-trees" in line and "n2" in line for line in problems_of(status))
