@@ -57,6 +57,7 @@ class RegisterVotes:
         self._decisions = decisions
         self._asked_ms = -RENEWAL_INTERVAL_MS
         self._task = node.ports.tasks.add("group-vote-recovery", self._check)
+        node.ports.tasks.add("migration", self._finish_migration, 0)
         self._may_be_new = False
         """True if the store started empty, so this node may be founding a new cluster."""
         self._has_founded = False
@@ -88,7 +89,6 @@ class RegisterVotes:
             self._forget_all()
         elif self._forgotten is not None:
             self._begin_recovery()
-        self._finish_migration()
 
     def forget(self) -> None:
         """Abstain on all registers, because this store has forgotten votes. Raises `StorageError`."""
@@ -209,15 +209,15 @@ class RegisterVotes:
 
         self._decisions.decide(_renewed, decided)
 
-    def _finish_migration(self) -> None:
+    def _finish_migration(self) -> float | None:
         """Propose the ring that ends a migration, whenever a majority is connected, until one is decided."""
         if self._view.level >= FEATURE_LEVEL_MIN:
-            return
-        self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._finish_migration)
+            return None
         voters = self._rings.chain.ring.voters
         connected = [voter for voter in voters if voter == self._ports.number or self._peers.connected(voter)]
         if self._view.serves and 2 * len(connected) > len(voters) and not self._decisions.deciding:
             self._decisions.decide(_migrated, lambda failure: None)
+        return CHECK_INTERVAL_MS
 
     def _on_renewal(self, member: int, message: Renewal, age_ms: float) -> None:
         """Propose a new ring version for a member that abstains until there is one."""
