@@ -11,7 +11,7 @@ from math import ceil
 
 from quorate.adapters.storage.memory import FRESH, CopiedPin, MemoryEngine
 from quorate.base.errors import StorageError
-from quorate.base.ports import OpenReport, Space, Witness, WriteOperation
+from quorate.base.ports import DiskReads, OpenReport, Space, Witness, WriteOperation
 from quorate_testing.sim.clocks import WALL_START_MS, MachineClock
 from quorate_testing.sim.loop import Callback, Process, Timer, VirtualLoop
 
@@ -165,6 +165,13 @@ class DictEngine:
 
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         return self._data.store.scan(space, start, end, reverse)
+
+    @property
+    def reads(self) -> DiskReads:
+        return self._data.store.reads
+
+    def bulk_scan(self, space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return self.scan(space, start, end)
 
     def pin(self) -> CopiedPin:
         return self._data.store.pin()

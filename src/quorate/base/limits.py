@@ -426,6 +426,18 @@ BLOCKS_WAITING_MAX: Final = 64
 TRANSFER_PERCENT_DEFAULT: Final = 40
 TRANSFER_PERCENT_MIN: Final = 5
 """The smallest share of a node's time that bootstrap and restore may get. With less, their requests could time out."""
+OPEN_TABLES_MAX: Final = 16_384
+"""Table files that stay open, or 1 TiB, if the process may open four times as many files."""
+READ_THREADS_MAX: Final = 32
+"""Concurrent reads of a slow disk."""
+COLD_REQUESTS_MAX: Final = 2_048
+"""Requests that wait for reads of the disk. Further ones get `OVERLOADED`."""
+COLD_REQUESTS_BYTES_MAX: Final = 64 * MIB
+"""The size of the requests that wait for reads of the disk."""
+COLD_WAIT_MS_MAX: Final = 1_000
+"""A request that has waited this long for reads of the disk gets `OVERLOADED`."""
+SCAN_WAIT_MS_MAX: Final = 2
+"""A scan lets other work run once it has waited this long for the disk."""
 SCAN_CHUNK_RECORDS: Final = 64
 SCAN_CHUNK_BYTES: Final = 2 * MIB
 """A background scan stops at either limit, and continues in the next iteration of the event loop."""

@@ -172,6 +172,29 @@ class Pin(Protocol):
     def close(self) -> None: ...
 
 
+Row = tuple[Space, bytes]
+"""The address of a value in an engine: (space, key)."""
+
+
+class DiskReads(Protocol):
+    """Keeps an engine's reads off the event loop. A row is *cold* if reading it would wait for the disk."""
+
+    waited_ms: float
+    """The total time for which gets and scans have made the event loop wait for the disk."""
+
+    def watch(self, on_speed: Callable[[bool], None]) -> None:
+        """Call `on_speed(True)` whenever reads turn out to be slow, and `on_speed(False)` when they are fast again."""
+
+    def is_cold(self, row: Row) -> bool:
+        """The answer is a hint: it may stay True for a row that was just warmed. Never raises."""
+
+    def warm(self, row: Row, done: Callable[[Row], None]) -> None:
+        """Read `row` into the engine's cache in the background, and call `done(row)` on the event loop.
+
+        The value and any error are discarded, because a write may come in between. The caller bounds these reads.
+        """
+
+
 class Engine(Protocol):
     """An ordered key-value store on this node's disk. Every method may raise `StorageError`.
 
@@ -182,6 +205,9 @@ class Engine(Protocol):
     @property
     def report(self) -> OpenReport: ...
 
+    @property
+    def reads(self) -> DiskReads: ...
+
     def get(self, space: Space, key: bytes) -> bytes | None: ...
 
     def get_many(self, space: Space, keys: list[bytes]) -> list[bytes | None]:
@@ -189,6 +215,9 @@ class Engine(Protocol):
 
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Yield the pairs with start ≤ key < end as they were when the scan began, in key order or in `reverse`."""
+
+    def bulk_scan(self, space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Like `scan`, for long ranges: it reads far ahead, and does not displace clients' rows from the cache."""
 
     def pin(self) -> Pin:
         """Take a snapshot. Raises `Overloaded` if earlier snapshots hold too much memory."""

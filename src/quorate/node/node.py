@@ -186,6 +186,7 @@ class Node:
         """Flush queued records and Merkle trees. Close the transport before this call, and the engine after it."""
         self.ports.tasks.stop()
         self.groups.apply_stable()
+        self.storage.cold_reads.stop()
         self.storage.commits.flush()
         self.incarnations.save()
         stop_trees(self.ports.engine, self.read_only_mode, self.storage)

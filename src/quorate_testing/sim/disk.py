@@ -35,6 +35,7 @@ from quorate.values.pages.page_log import LOGS, pages_in
 from quorate.values.pages.page_set import ID_BYTES, PAGES
 from quorate_testing.sim.loop import Process, VirtualLoop
 from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.slow_reads import ROWS_PER_BLOCK, SlowReads
 
 UNSYNCED_BATCHES_MAX = 20_000
 """Above this the oldest half counts as written back, as an operating system would have done by then."""
@@ -89,6 +90,9 @@ class Disk:
         self._observer = observer
         self.sync_min_ms = 0.3
         self.sync_mean_ms = 1.0
+        self.read_ms = 0.0
+        """How long the engines that are opened from now on take to read a row that is not among their `cached_rows`."""
+        self.cached_rows = 100_000
         self.on_failed: Callable[[StorageError], None] = lambda error: None
         """Called when a write or a sync has failed, for the first time in the life of an engine."""
         self._failures: dict[Operation, StorageError] = {}
@@ -169,7 +173,7 @@ class Disk:
         self._fresh = False
         self._clean = False
         self.write_back()
-        return SimEngine(self, process, report)
+        return SimEngine(self, process, report, SlowReads(process, self._rng, self.read_ms, self.cached_rows))
 
     def lose_power(self, loses_all: bool = False) -> int:
         """Forget a random number of the last unsynced batches, or all; returns how many."""
@@ -300,7 +304,8 @@ def _kept_in(space: Space, key: bytes) -> Space:
 class SimEngine:
     """The `Engine` port on a `Disk`, for one incarnation of a process."""
 
-    def __init__(self, disk: Disk, process: Process, report: OpenReport) -> None:
+    def __init__(self, disk: Disk, process: Process, report: OpenReport, reads: SlowReads) -> None:
+        self.reads = reads
         self._disk = disk
         self._process = process
         self._report = report
@@ -313,6 +318,7 @@ class SimEngine:
         return self._report
 
     def get(self, space: Space, key: bytes) -> bytes | None:
+        self.reads.on_get((space, key))
         space = _kept_in(space, key)
         self._check_read()
         block = self._disk.bad_block
@@ -324,7 +330,8 @@ class SimEngine:
         return [self.get(space, key) for key in keys]
 
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        space = _kept_in(space, start)
+        self.reads.wait()
+        asked, space = space, _kept_in(space, start)
         self._check_read()
         keys, values = self._disk.keys[space], self._disk.values[space]
         found = keys[bisect_left(keys, start) : bisect_left(keys, end)] if start < end else []
@@ -333,20 +340,30 @@ class SimEngine:
             found = [key for key in found if (key > block.keys[-1] if reverse else key < block.keys[0])]
         else:
             block = None
-        return self._pairs([(key, values[key]) for key in (reversed(found) if reverse else found)], block)
+        return self._pairs(asked, [(key, values[key]) for key in (reversed(found) if reverse else found)], block)
+
+    def bulk_scan(self, space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return self.scan(space, start, end)
 
     def pin(self) -> CopiedPin:
         return CopiedPin([*self.scan(Space.DATA, b"", PAGES), *self.scan(Space.DATA, PAGES, PAGES + b"\xff")])
 
-    def _pairs(self, pairs: list[tuple[bytes, bytes]], block: BadBlock | None) -> Iterator[tuple[bytes, bytes]]:
-        for pair in pairs:
+    def _pairs(
+        self, space: Space, pairs: list[tuple[bytes, bytes]], block: BadBlock | None
+    ) -> Iterator[tuple[bytes, bytes]]:
+        for count, pair in enumerate(pairs, 1):
             self._check_read()
+            if count % ROWS_PER_BLOCK == 0:
+                self.reads.wait()
+            self.reads.cache((space, pair[0]))
             yield pair
         if block is not None:
             raise block.error("a scan")
 
     def write(self, batch: Sequence[WriteOperation]) -> None:
         self._check_write()
+        for space, key, _ in batch:
+            self.reads.cache((space, key))
         if any(key.startswith(PAGES) for _, key, _ in batch):
             for _, key, value in batch:
                 if value and key.startswith(LOGS):

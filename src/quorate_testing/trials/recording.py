@@ -89,6 +89,8 @@ class RecordingEngine:
                 break
         self.get = engine.get
         self.scan = engine.scan
+        self.bulk_scan = engine.bulk_scan
+        self.reads = engine.reads
         self.pin = engine.pin
         self.get_many = engine.get_many
         self.sync = engine.sync

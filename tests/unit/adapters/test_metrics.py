@@ -32,6 +32,7 @@ def facts(**report: Any) -> Facts:
             "requests_in_flight_max": 100,
             "clients_held_bytes": 40_000,
             "clients_held_bytes_max": 1_000_000,
+            "disk_wait_s": 0.0,
             "disk_free_fraction": 0.5,
             "connected_to": ["n2"],
             "peers": {

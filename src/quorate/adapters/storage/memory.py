@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from sortedcontainers import SortedDict
 
 from quorate.base.errors import StorageError
-from quorate.base.ports import OpenReport, Scheduler, Space, WriteOperation
+from quorate.base.ports import OpenReport, Row, Scheduler, Space, WriteOperation
 
 FRESH = OpenReport(fresh=True, clean=True, may_have_lost_writes=False)
 
@@ -30,6 +30,21 @@ class CopiedPin:
         self._pairs = []
 
 
+class NoDiskReads:
+    """Implements the `DiskReads` port for an engine that has all rows in memory."""
+
+    waited_ms = 0.0
+
+    def watch(self, on_speed: Callable[[bool], None]) -> None:
+        on_speed(False)
+
+    def is_cold(self, row: Row) -> bool:
+        return False
+
+    def warm(self, row: Row, done: Callable[[Row], None]) -> None:
+        done(row)
+
+
 class MemoryEngine:
     """Implements the `Engine` port in memory. `sync` answers through `scheduler`."""
 
@@ -38,6 +53,7 @@ class MemoryEngine:
         self._values: list[SortedDict] = [SortedDict() for _ in Space]
         self._open = True
         self._report = FRESH
+        self.reads = NoDiskReads()
 
     @property
     def report(self) -> OpenReport:
@@ -57,6 +73,9 @@ class MemoryEngine:
             self._refuse()
         values = self._values[space]
         return self._pairs([(key, values[key]) for key in values.irange(start, end, (True, False), reverse)])
+
+    def bulk_scan(self, space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return self.scan(space, start, end)
 
     def pin(self) -> CopiedPin:
         return CopiedPin(self.scan(Space.DATA, b"", b"\xff" * 4))

@@ -23,7 +23,7 @@ from typing import Final, Literal, NoReturn
 from weakref import WeakSet
 
 from msgspec.structs import replace
-from rocksdict import ColumnFamily, Rdict, WriteBatch
+from rocksdict import ColumnFamily, Rdict, ReadOptions, WriteBatch
 
 from quorate._platform import flush_drive
 from quorate.adapters.storage.atomic_files import sync_directory
@@ -39,9 +39,12 @@ from quorate.adapters.storage.rocksdb_options import (
     PINNED_BUFFERS_MAX,
     STALLS_AT,
     WRITE_BUFFER_BYTES_DEFAULT,
+    bulk_reading,
     lower_background_priority,
+    open_files_max,
     purging,
 )
+from quorate.adapters.storage.rocksdb_reads import SLOW_READS, WAIT_MIN_S, RocksDbReads
 from quorate.adapters.storage.rocksdb_scan import RocksDbPin, RocksDbScan
 from quorate.adapters.storage.rocksdb_space import RocksDbSpace, compact_range, flush_busy, flush_idle
 from quorate.adapters.storage.shutdown_marker import Marker, read_marker, write_marker
@@ -50,6 +53,7 @@ from quorate.base.ports import OpenReport, Space, Witness, WriteOperation
 
 log: Final = logging.getLogger("quorate.storage")
 
+_now_s: Final[Callable[[], float]] = time.monotonic
 _LIVE_BYTES: Final = "rocksdb.estimate-live-data-size"
 _MEMTABLES_BYTES: Final = "rocksdb.size-all-mem-tables"
 _FREE_FRACTION_AGE_MAX_SECONDS: Final = 1.0
@@ -106,36 +110,62 @@ class RocksDbEngine:
             self._release()
             raise open_error(path, error) from error
         self._syncer = LogSyncer(self._flush_log, self._mark_failed, deliver)
+        tables = self._database.live_files()
+        self.reads = RocksDbReads(self._families, deliver, sum([one["size"] for one in tables]) > block_cache_bytes)
+        self.reads.open_tables([one["start_key"] for one in tables[: open_files_max()] if one["start_key"]])
 
     @property
     def report(self) -> OpenReport:
         return self._report
 
     def get(self, space: Space, key: bytes) -> bytes | None:
+        reads, is_cold = self.reads, False
+        if reads.gets_to_check:
+            reads.gets_to_check -= 1
+            is_cold = reads.misses_cache((space, key))
+        began_s = _now_s()
         try:
-            return self._getters[space](key)
+            value = self._getters[space](key)
         except StorageError:
             raise
         except Exception as error:
             raise self._read_failed(error) from error
+        took_s = _now_s() - began_s
+        if took_s > WAIT_MIN_S:
+            reads.on_slow_get(took_s, is_cold)
+        return value
 
     def get_many(self, space: Space, keys: list[bytes]) -> list[bytes | None]:
         if self._closed:
             self._refuse()
+        began_s = _now_s()
         try:
             found: list[bytes | None] = self._families[space].get(list(keys)) or []
         except Exception:
             # Repeat the reads one by one, which raises the error for the key that caused it.
             return [self.get(space, key) for key in keys]
+        took_s = _now_s() - began_s
+        if keys and took_s > WAIT_MIN_S * len(keys):
+            self.reads.on_slow_get(took_s, len(keys) > SLOW_READS)
         return found
 
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        return self._scan(space, start, end, reverse, ReadOptions())
+
+    def bulk_scan(self, space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return self._scan(space, start, end, False, bulk_reading())
+
+    def _scan(
+        self, space: Space, start: bytes, end: bytes, reverse: bool, options: ReadOptions
+    ) -> Iterator[tuple[bytes, bytes]]:
         if self._closed:
             self._refuse()
         if start >= end:
             return iter(())
         try:
-            scan = RocksDbScan(self._families[space], self._path, start, end, reverse, self._read_failed)
+            scan = RocksDbScan(
+                self._families[space], self._path, start, end, reverse, self._read_failed, options, self.reads
+            )
         except Exception as error:
             raise self._read_failed(error) from error
         self._scans.add(scan)
@@ -147,7 +177,7 @@ class RocksDbEngine:
         if (self._families[Space.DATA].property_int_value(_MEMTABLES_BYTES) or 0) >= self._pinned_bytes_max:
             raise Overloaded("earlier snapshots hold too much memory")
         try:
-            pin = RocksDbPin(self._families[Space.DATA], self._read_failed)
+            pin = RocksDbPin(self._families[Space.DATA], self._read_failed, self.reads)
         except Exception as error:
             raise self._read_failed(error) from error
         self._scans.add(pin)
@@ -251,7 +281,7 @@ class RocksDbEngine:
             return
         self._closed = True
         self._getters = [_closed_getter(self._path)] * len(Space)
-        if not self._syncer.stop():
+        if not (self._syncer.stop() and self.reads.stop()):
             raise StorageError(f"the disk under {self._path} hangs; the store is left as after a crash")
         reported, sequence = self._failure, self._sequence()
         failure = reported or self._flush_all()

@@ -4,7 +4,7 @@
 |--------------------|---------------------------------------------------------------|
 | block cache        | one for all spaces, including their index and filter blocks   |
 | memtables          | one budget for all spaces                                     |
-| open files         | `OPEN_FILES_MAX`                                              |
+| open files         | `open_files_max`                                              |
 | background threads | one flush and one compaction at a time                        |
 | background writes  | `BACKGROUND_BYTES_PER_S_MAX`, in small portions               |
 | diagnostic log     | two files of 1 MiB                                            |
@@ -34,17 +34,18 @@ from rocksdict import (
     DBCompressionType,
     DBRecoveryMode,
     Options,
+    ReadOptions,
 )
 
-from quorate._platform import lower_priority_of_threads
-from quorate.base.limits import KIB, MIB
+from quorate._platform import allow_open_files, lower_priority_of_threads
+from quorate.base.limits import KIB, MIB, OPEN_TABLES_MAX
 from quorate.base.ports import Space
 
 BLOCK_CACHE_BYTES_DEFAULT: Final = 48 * MIB
 WRITE_BUFFER_BYTES_DEFAULT: Final = 128 * MIB
 PINNED_BUFFERS_MAX: Final = 4
 """An open pin keeps old memtables alive. New pins are refused while memtables use this many write buffers."""
-OPEN_FILES_MAX: Final = 256
+_READAHEAD_BYTES: Final = 256 * KIB
 BACKGROUND_BYTES_PER_S_MAX: Final = 256 * MIB
 """The rate limit of flushes and compactions. It exceeds what one core can compact, so it only smooths bursts."""
 _PORTION_INTERVAL_US: Final = 2_000
@@ -100,7 +101,7 @@ def options_for(
     options.set_paranoid_checks(True)
     options.set_db_write_buffer_size(write_buffer_bytes)
     options.set_max_total_wal_size(4 * write_buffer_bytes)
-    options.set_max_open_files(OPEN_FILES_MAX)
+    options.set_max_open_files(open_files_max())
     options.set_max_file_opening_threads(1)
     options.set_max_background_jobs(2)
     options.set_max_subcompactions(1)
@@ -133,6 +134,19 @@ def family_options(cache: Cache, write_buffer_bytes: int) -> Options:
     options.set_max_bytes_for_level_base(_FLUSHES_MERGED * TABLE_FILE_BYTES)
     options.set_compression_type(DBCompressionType.lz4())
     options.set_block_based_table_factory(_table_options(cache))
+    return options
+
+
+def open_files_max() -> int:
+    """How many table files stay open: a quarter of the process's limit. Connections may take the rest."""
+    return allow_open_files(4 * OPEN_TABLES_MAX) // 4
+
+
+def bulk_reading() -> ReadOptions:
+    """Return options for a scan of a long range."""
+    options = ReadOptions()
+    options.set_readahead_size(_READAHEAD_BYTES)
+    options.fill_cache(False)  # type: ignore[call-arg]  # The binding's stub lacks the argument.
     return options
 
 

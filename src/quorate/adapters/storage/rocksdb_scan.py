@@ -9,18 +9,39 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
+from time import monotonic
 
 from rocksdict import Rdict, RdictIter, ReadOptions
 
 from quorate.adapters.storage.failures import read_error
+from quorate.adapters.storage.rocksdb_reads import WAIT_MIN_S
 from quorate.base.errors import StorageError
+from quorate.base.ports import DiskReads
+
+
+def _timed(reads: DiskReads | None, move: Callable[[], None]) -> None:
+    """Move an iterator, and account for any wait for the disk."""
+    began_s = monotonic()
+    move()
+    if (took_s := monotonic() - began_s) > WAIT_MIN_S and reads is not None:
+        reads.waited_ms += 1000 * took_s
 
 
 class RocksDbScan(Iterator[tuple[bytes, bytes]]):
     """Iterates over the pairs with start ≤ key < end. Raises `StorageError` if a read fails or the engine was
     closed."""
 
-    __slots__ = ("__weakref__", "_closed_early", "_end", "_failed", "_iterator", "_path", "_reverse", "_start")
+    __slots__ = (
+        "__weakref__",
+        "_closed_early",
+        "_end",
+        "_failed",
+        "_iterator",
+        "_path",
+        "_reads",
+        "_reverse",
+        "_start",
+    )
 
     def __init__(
         self,
@@ -30,9 +51,12 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         end: bytes,
         reverse: bool = False,
         failed: Callable[[Exception], StorageError] | None = None,
+        options: ReadOptions | None = None,
+        reads: DiskReads | None = None,
     ) -> None:
         self._failed = failed or partial(read_error, path)
-        options = ReadOptions()
+        self._reads = reads
+        options = options or ReadOptions()
         options.set_iterate_upper_bound(end)
         # Keep these bytes alive: RocksDB holds a pointer to them, and the binding holds no reference.
         self._end = end
@@ -42,10 +66,7 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         self._closed_early = False
         iterator = family.iter(options)
         self._iterator: RdictIter | None = iterator
-        if reverse:
-            iterator.seek_to_last()
-        else:
-            iterator.seek(start)
+        _timed(reads, iterator.seek_to_last if reverse else partial(iterator.seek, start))
         self._reverse = reverse
 
     def __next__(self) -> tuple[bytes, bytes]:
@@ -57,10 +78,10 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         if iterator.valid():
             pair = (iterator.key(), iterator.value())
             if not self._reverse:
-                iterator.next()
+                _timed(self._reads, iterator.next)
                 return pair
             if pair[0] >= self._start:
-                iterator.prev()
+                _timed(self._reads, iterator.prev)
                 return pair
         self._iterator = None
         failure: StorageError | None = None
@@ -86,18 +107,19 @@ class RocksDbPin:
     RocksDB's snapshots are not used, because the iterators that `rocksdict` makes from them show later writes.
     """
 
-    def __init__(self, family: Rdict, failed: Callable[[Exception], StorageError]) -> None:
+    def __init__(self, family: Rdict, failed: Callable[[Exception], StorageError], reads: DiskReads) -> None:
+        self._reads = reads
         self._iterator: RdictIter | None = family.iter()
         self._failed = failed
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        self._open().seek(start)
+        _timed(self._reads, partial(self._open().seek, start))
         while self._open().valid():
             key = self._open().key()
             if key >= end:
                 return
             yield key, self._open().value()
-            self._open().next()
+            _timed(self._reads, self._open().next)
         try:
             self._open().status()
         except Exception as error:

@@ -18,6 +18,7 @@ from quorate.dynamo.store.trees import Trees
 from quorate.dynamo.versions.epochs import Epochs
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.values import Values
+from quorate.storage.cold_reads import ColdReads
 from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.record_cache import RecordCache
 
@@ -39,6 +40,7 @@ class Storage:
         self.commits = CommitQueue(engine, ports.scheduler, on_failure)
         self.epochs = Epochs(member=ports.number, engine=engine, clock=clock, rng=ports.rng, on_failure=on_failure)
         self.cache = RecordCache(options.record_cache_bytes)
+        self.cold_reads = ColdReads(ports, self.cache)
         self.trees = Trees(ports, read_only_mode, view, background, self.commits, self.cache)
         self.hybrid_clock = HybridLogicalClock(options.clock_skew_max_ms)
         self.versions = self._open_versions(ports)

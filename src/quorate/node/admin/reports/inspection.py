@@ -105,6 +105,7 @@ class Inspection(Component):
             "requests": self._load.measures.requests(),
             "latency_ms": {kind: recent.describe(now_ms) for kind, recent in self._load.measures.recent.items()},
             "disk_free_fraction": self._free_fraction(),
+            "disk_wait_s": round(self._ports.engine.reads.waited_ms / 1000, 3),
             "connected_to": self._peers.names(connected),
             "peers": self._peers_document(),
             "hints": self.hints(),

@@ -1,0 +1,152 @@
+"""Reads RocksDB's cold rows in threads, and decides whether that is worth it. Implements the `DiskReads` port.
+
+RocksDB knows only its own cache. A row that it lacks may be in the page cache, and then a thread costs more than the
+read. So the disk counts as slow only after several cold reads have made the event loop wait. A thread cannot measure
+when that ends, because it also waits for the GIL. So the loop still makes a rare cold read itself, as a sample.
+
+`rocksdict` releases the GIL only in `get` with a list of keys. Threads therefore cannot help scans.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from queue import SimpleQueue
+from time import monotonic
+from typing import Final
+
+from rocksdict import Rdict
+
+from quorate.adapters.storage.log_sync import STOP_TIMEOUT_SECONDS, Deliver
+from quorate.base.limits import READ_THREADS_MAX
+from quorate.base.ports import Row
+
+WAIT_MIN_S: Final = 0.000_15
+"""A read that takes longer has probably waited for the disk. One from the page cache takes a tenth of this."""
+FAST_READS: Final = 100
+"""The disk counts as fast after this many fast reads in a row."""
+SLOW_READS: Final = 3
+"""The disk counts as slow after this many slow reads of cold rows. A single one may have lost the processor."""
+_SAMPLING_SHARE: Final = 0.001
+"""The share of its time for which the event loop may wait for samples."""
+_OPENED_TOGETHER: Final = 16
+
+
+class RocksDbReads:
+    """`families` are the engine's column families, by space. `is_slow` is the assumption until reads are measured."""
+
+    def __init__(self, families: list[Rdict], deliver: Deliver, is_slow: bool) -> None:
+        self._families = families
+        self._deliver = deliver
+        self._is_slow_at_first = is_slow
+        self._on_speed: Callable[[bool], None] = lambda is_slow: None
+        self.waited_ms = 0.0
+        self.gets_to_check = 0
+        """After a slow get, the engine calls `misses_cache` before this many further gets."""
+        self._slow_gets = self._fast_samples = 0
+        self._next_sample_s = 0.0
+        self._threads: list[threading.Thread] = []
+        self._tasks: SimpleQueue[Callable[[], None]] = SimpleQueue()
+        self._warming = 0
+        self._warmed: deque[tuple[Row, Callable[[Row], None]]] = deque()
+        self._is_report_due = self._has_stopped = False
+
+    # --- The speed of the disk ---
+
+    def watch(self, on_speed: Callable[[bool], None]) -> None:
+        self._on_speed = on_speed
+        on_speed(self._is_slow_at_first)
+
+    def misses_cache(self, row: Row) -> bool:
+        with suppress(Exception):  # The caller's own read reports the failure.
+            found = self._families[row[0]].key_may_exist(row[1], True)
+            # The binding returns an empty value for some cold rows, instead of None.
+            return isinstance(found, tuple) and found[0] and not found[1]
+        return False
+
+    def on_slow_get(self, took_s: float, was_cold: bool) -> None:
+        self.waited_ms += 1000 * took_s
+        self._slow_gets = self._slow_gets + was_cold if self.gets_to_check else 0
+        self.gets_to_check = FAST_READS
+        if was_cold and self._slow_gets >= SLOW_READS:
+            self._on_speed(True)
+
+    def is_cold(self, row: Row) -> bool:
+        if not self.misses_cache(row):
+            return False
+        if monotonic() < self._next_sample_s:
+            return True
+        self._sample(row)
+        return False
+
+    def _sample(self, row: Row) -> None:
+        began_s = monotonic()
+        with suppress(Exception):  # The caller's own read reports the failure.
+            self._families[row[0]].get(row[1])
+        took_s = monotonic() - began_s
+        self._fast_samples += 1
+        if took_s > WAIT_MIN_S:
+            self.waited_ms += 1000 * took_s
+            self._fast_samples, self._next_sample_s = 0, began_s + took_s / _SAMPLING_SHARE
+        elif self._fast_samples >= FAST_READS:
+            self._fast_samples = self._slow_gets = 0
+            self._on_speed(False)
+
+    # --- Threads ---
+
+    def warm(self, row: Row, done: Callable[[Row], None]) -> None:
+        self._warming += 1
+        self._submit(partial(self._warm, row, done))
+
+    def open_tables(self, keys: list[bytes]) -> None:
+        """Read a record from each table file in the background. RocksDB opens only a few files when it starts."""
+
+        def read_all() -> None:
+            for first in range(0, len(keys), _OPENED_TOGETHER):
+                self._read(0, keys[first : first + _OPENED_TOGETHER])
+
+        if len(keys) > _OPENED_TOGETHER:
+            self._submit(read_all)
+
+    def stop(self) -> bool:
+        """End the threads, and drop their tasks. Returns False if one is stuck on a hanging disk."""
+        self._has_stopped, ends_s = True, monotonic() + STOP_TIMEOUT_SECONDS
+        for _ in self._threads:
+            self._tasks.put(lambda: None)
+        for thread in self._threads:
+            thread.join(max(0.0, ends_s - monotonic()))
+        return not any(thread.is_alive() for thread in self._threads)
+
+    def _submit(self, task: Callable[[], None]) -> None:
+        self._tasks.put(task)
+        if len(self._threads) < min(self._warming + 1, READ_THREADS_MAX):
+            thread = threading.Thread(target=self._work, name="quorate-read", daemon=True)
+            thread.start()
+            self._threads.append(thread)
+
+    def _work(self) -> None:
+        while not self._has_stopped:
+            self._tasks.get()()
+
+    def _read(self, space: int, keys: list[bytes]) -> None:
+        if not self._has_stopped:
+            with suppress(Exception):  # The read on the event loop reports the failure.
+                self._families[space].get(list(keys))
+
+    def _warm(self, row: Row, done: Callable[[Row], None]) -> None:
+        self._read(row[0], [row[1]])
+        self._warmed.append((row, done))
+        if not self._is_report_due:
+            self._is_report_due = True
+            with suppress(RuntimeError):  # The event loop is closed, so no request is waiting.
+                self._deliver(self._report)
+
+    def _report(self) -> None:
+        self._is_report_due = False
+        while self._warmed and not self._has_stopped:
+            row, done = self._warmed.popleft()
+            self._warming -= 1
+            done(row)

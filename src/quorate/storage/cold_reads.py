@@ -1,0 +1,204 @@
+"""Parks work while the rows that it needs are read in the background, so the event loop never waits for the disk.
+
+A row is *cold* if it is in no cache. The background read only fills the engine's cache, and the work then reads the row
+as usual. So a wrong guess costs time, but never returns a stale value. While the disk is fast, nothing is parked.
+
+Parked work has *lanes*, usually its keys. Work that shares a lane runs in the order of its arrival.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Final
+
+from quorate.base.limits import COLD_REQUESTS_BYTES_MAX, COLD_REQUESTS_MAX, COLD_WAIT_MS_MAX, READ_THREADS_MAX
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Row, Space
+from quorate.base.steps import Wait
+from quorate.storage.record_cache import RecordCache
+
+Find = Callable[[], list[Row]]
+"""Returns the cold rows that some work needs. It is called again when they are warm, as they may refer to others."""
+
+_ROUNDS_MAX: Final = 16
+_ROWS_IN_FLIGHT: Final = READ_THREADS_MAX // 2
+"""The most concurrent reads for one piece of work, so that a large one leaves threads to the others."""
+WARM_REQUESTS: Final = 50_000
+"""After this many requests in a row that needed no disk, the checks end until the engine reports slow reads again."""
+
+
+class _Parked:
+    def __init__(self, lanes: Sequence[object], find: Find, resume: Callable[[bool], None]) -> None:
+        self.lanes = list(dict.fromkeys(lanes))
+        self.find = find
+        self.resume = resume
+        self.size_bytes = 0
+        self.seen: set[Row] = set()
+        self.unread: list[Row] = []
+        self.reading = 0
+        self.rounds = 0
+        self.has_ended = False
+
+
+class ColdReads:
+    """The work on one node that waits for the disk."""
+
+    def __init__(self, ports: Ports, cache: RecordCache) -> None:
+        self._ports = ports
+        self._reads = ports.engine.reads
+        self._cache = cache
+        self.is_on = False
+        """True while the disk is slow, or requests are parked. Otherwise callers can skip all checks."""
+        self.write_rows: list[Callable[[bytes], list[Row]]] = []
+        """Hooks that return the other rows that a write of a storage key reads, such as its index entries."""
+        self.referenced_rows: Callable[[bytes], list[Row]] = lambda key: []
+        """A hook that returns the rows that the record of a storage key refers to. The record is warm."""
+        self.requests: dict[_Parked, float] = {}
+        """The parked requests with their deadlines, oldest first."""
+        self._size_bytes = 0
+        self._lanes: dict[object, deque[_Parked]] = {}
+        self._readers: dict[Row, list[_Parked]] = {}
+        self._warm_requests = 0
+        self._is_slow = self._has_timer = self._has_stopped = False
+        self._reads.watch(self._on_speed)
+
+    def stop(self) -> None:
+        self._has_stopped = True
+
+    def _on_speed(self, is_slow: bool) -> None:
+        self._is_slow, self._warm_requests = is_slow, 0
+        self.is_on = is_slow or bool(self.requests)
+
+    # --- Which rows are cold ---
+
+    def cold(self, rows: Iterable[Row]) -> list[Row]:
+        return [row for row in rows if self._reads.is_cold(row)] if self._is_slow else []
+
+    def cold_for(self, keys: Iterable[bytes], writes: bool) -> list[Row]:
+        """The cold rows that reads or writes of these storage keys need."""
+        found: list[Row] = []
+        for key in keys if self._is_slow else ():
+            if self._cache.get(key) is None and self._reads.is_cold((Space.DATA, key)):
+                found.append((Space.DATA, key))
+            elif writes:
+                found += self.cold(self.referenced_rows(key))
+            if writes:
+                for rows_of in self.write_rows:
+                    found += self.cold(rows_of(key))
+        return found
+
+    def would_park(self, key: bytes, writes: bool) -> bool:
+        return self.is_on and (key in self._lanes or bool(self.cold_for([key], writes)))
+
+    # --- Waiting ---
+
+    def parks(self, lanes: Sequence[object], find: Find, resume: Callable[[bool], None], size_bytes: int = 0) -> bool:
+        """Park a request, or return False if it can run now.
+
+        Later, `resume(True)` runs it. `resume(False)` refuses it, because too many requests wait or it is too late.
+        """
+        rows = find()
+        if not rows and self._lanes.keys().isdisjoint(lanes):
+            self._warm_requests += 1
+            if self._warm_requests >= WARM_REQUESTS:
+                self._on_speed(False)
+            return False
+        is_full = max(len(self.requests), len(self._readers) // _ROWS_IN_FLIGHT) >= COLD_REQUESTS_MAX
+        if is_full or self._size_bytes >= COLD_REQUESTS_BYTES_MAX:
+            self._ports.count("requests_shed")
+            resume(False)
+            return True
+        work = _Parked(lanes, find, resume)
+        self.requests[work] = self._ports.clock.monotonic_ms() + COLD_WAIT_MS_MAX
+        self.is_on, work.size_bytes = True, size_bytes
+        self._size_bytes += size_bytes
+        for lane in work.lanes:
+            self._lanes.setdefault(lane, deque()).append(work)
+        self._begin_round(work, rows)
+        self._set_timer()
+        return True
+
+    def when_warm(self, find: Find, resume: Callable[[bool], None]) -> None:
+        """Call `resume(True)` when the rows are warm, possibly now. It never refuses, so callers bound their number."""
+        self._advance(_Parked([], find, resume))
+
+    def records(self, keys: Sequence[bytes], writes: bool = False) -> Wait[bool]:
+        """Wait until these storage keys can be read, or also written, without the disk."""
+        return Wait(partial(self.when_warm, partial(self.cold_for, keys, writes)))
+
+    def rows(self, space: Space, keys: Sequence[bytes]) -> Wait[bool]:
+        """Wait until the engine can return these rows without the disk."""
+        return Wait(partial(self.when_warm, lambda: self.cold([(space, key) for key in keys] if self.is_on else [])))
+
+    def _begin_round(self, work: _Parked, rows: list[Row]) -> None:
+        work.unread = [row for row in dict.fromkeys(rows) if row not in work.seen]
+        work.seen.update(rows)
+        work.rounds += 1
+        self._read_more(work)
+
+    def _read_more(self, work: _Parked) -> None:
+        while work.unread and work.reading < _ROWS_IN_FLIGHT:
+            row = work.unread.pop()
+            work.reading += 1
+            if row in self._readers:
+                self._readers[row].append(work)
+            else:
+                self._readers[row], self._warm_requests = [work], 0
+                self._ports.count("cold_reads")
+                self._reads.warm(row, self._on_warm)
+
+    def _on_warm(self, row: Row) -> None:
+        for work in self._readers.pop(row):
+            work.reading -= 1
+            self._read_more(work)
+            if not work.reading:
+                self._ports.scheduler.call_soon(partial(self._advance, work))
+
+    def _advance(self, work: _Parked) -> None:
+        """Read the next rows that `work` needs. If there are none, resume it, unless earlier work is in its lanes."""
+        if work.has_ended or work.reading or self._has_stopped:
+            return
+        if work.rounds < _ROUNDS_MAX:
+            self._begin_round(work, work.find())
+        if not work.reading and all(self._lanes[lane][0] is work for lane in work.lanes):
+            self._end(work, True)
+
+    def _end(self, work: _Parked, may_run: bool) -> None:
+        work.has_ended, work.unread = True, []
+        self.requests.pop(work, None)
+        self._size_bytes -= work.size_bytes
+        self.is_on = self._is_slow or bool(self.requests)
+        for lane in work.lanes:
+            waiting = self._lanes[lane]
+            waiting.popleft()
+            if waiting:
+                self._ports.scheduler.call_soon(partial(self._drain, lane))
+            else:
+                del self._lanes[lane]
+        work.resume(may_run)
+
+    def _drain(self, lane: object) -> None:
+        """Resume all work in `lane` that is ready. At one for each iteration, a busy key would never catch up."""
+        for work in list(self._lanes.get(lane, ())):
+            self._advance(work)
+            if not work.has_ended:
+                return
+
+    def _set_timer(self) -> None:
+        if self.requests and not self._has_timer and not self._has_stopped:
+            self._has_timer = True
+            self._ports.scheduler.call_later(COLD_WAIT_MS_MAX / 10, self._refuse_late)
+
+    def _refuse_late(self) -> None:
+        self._has_timer, now_ms = False, self._ports.clock.monotonic_ms()
+        self._set_timer()
+        for work, deadline_ms in list(self.requests.items()):
+            if deadline_ms > now_ms or self._has_stopped:
+                return
+            for row in work.seen:  # A hanging disk must not keep refused requests in memory.
+                if work in self._readers.get(row, ()):
+                    self._readers[row].remove(work)
+            self._ports.count("requests_shed")
+            self._end(work, False)

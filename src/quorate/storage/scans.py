@@ -1,0 +1,70 @@
+"""Divides scans into slices that wait for the disk only briefly. A scan cannot leave the event loop, as a get can."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS, SCAN_WAIT_MS_MAX
+from quorate.base.ports import Engine, Space
+
+_REST_PER_WAIT: Final = 3
+_REST_MS_MAX: Final = 100.0
+
+
+class Slice:
+    """Measures the event loop's waits for the disk from now on. Limits on rows and bytes bound the processor time."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._reads = engine.reads
+        self._began_ms = engine.reads.waited_ms
+
+    def is_over(self) -> bool:
+        """True if the scan should let other work run. Ask only after some progress: one seek can take longer."""
+        return self._reads.waited_ms - self._began_ms >= SCAN_WAIT_MS_MAX
+
+    def rest_ms(self) -> float:
+        """The pause after which background work has held up requests for only a quarter of the time."""
+        return min(_REST_PER_WAIT * (self._reads.waited_ms - self._began_ms), _REST_MS_MAX)
+
+
+class Cursor:
+    """Reads a long range slice by slice, with one iterator, so that the engine can read ahead.
+
+    The rows are a snapshot from the first `read`, without queued writes. So read a row again before you change it. The
+    snapshot holds memory and files: `release` it before a long pause.
+    """
+
+    def __init__(self, engine: Engine, space: Space, start: bytes, end: bytes) -> None:
+        self._engine = engine
+        self._space = space
+        self._end = end
+        self._rows: Iterator[tuple[bytes, bytes]] | None = None
+        self.position = start
+        """All rows before this key have been returned."""
+        self.rest_ms = 0.0
+        """How long background work should pause after the latest `read`."""
+
+    @property
+    def is_done(self) -> bool:
+        return self.position >= self._end
+
+    def read(self, rows_max: int = SCAN_CHUNK_RECORDS, bytes_max: int = SCAN_CHUNK_BYTES) -> list[tuple[bytes, bytes]]:
+        """Return the next rows: at least one, unless the range has no more. Raises `StorageError`."""
+        time, found, size_bytes = Slice(self._engine), [], 0
+        # A failed iterator is not kept, because it would seem to have reached the end.
+        rows, self._rows = self._rows or self._engine.bulk_scan(self._space, self.position, self._end), None
+        for row in rows:
+            found.append(row)
+            size_bytes += len(row[0]) + len(row[1])
+            if len(found) >= rows_max or size_bytes >= bytes_max or time.is_over():
+                self.position, self._rows = row[0] + b"\0", rows
+                break
+        else:
+            self.position = self._end
+        self.rest_ms = time.rest_ms()
+        return found
+
+    def release(self) -> None:
+        """Drop the snapshot. The next `read` continues at `position` in a new one."""
+        self._rows = None
