@@ -133,10 +133,14 @@ class RespListener:
         self.connections_made = self.commands_per_s = self._commands_before = 0
         self._flush_due: list[Client] = []
         self._closed = self._sweep_was_late = False
-        self.tasks = Tasks(clock, scheduler)
-        self.tasks.add("redis-timeouts", self._sweep, self.timeouts.sweep_ms)
-        self.tasks.start()
+        self.tasks = self._start_tasks()
         self.attach()
+
+    def _start_tasks(self) -> Tasks:
+        tasks = Tasks(self.clock, self.scheduler)
+        tasks.add("redis-timeouts", self._sweep, self.timeouts.sweep_ms)
+        tasks.start()
+        return tasks
 
     def attach(self) -> None:
         """Begin to receive what other nodes publish and announce."""
