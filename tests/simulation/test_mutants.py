@@ -37,14 +37,12 @@ FOUND_AT = {
     "members-out-of-reach-are-not-asked": 120_005,
     "nodes-never-keep-siblings-again": 120_003,
     "one-region-confirms-a-collection": 120_004,
-    "reads-stay-in-a-retired-bucket-generation": 120_090,
     "regions-are-not-compared": 120_014,
     "replicas-that-stay-are-not-filled": 120_039,
     "sync-forgets-tombstones": 120_013,
-    "the-wall-clock-overrules-causality": 120_031,
+    "the-wall-clock-overrules-causality": 120_039,
     "what-a-put-has-not-replaced-is-not-reported": 120_012,
     "what-is-dead-is-listed": 120_004,
-    "writes-end-in-a-retired-bucket-generation": 120_007,
     "writes-go-by-the-w-before": 120_017,
 }
 """Seeds that spare the longest hunts. If a change of the code shifts the schedule, the hunt goes on from there."""

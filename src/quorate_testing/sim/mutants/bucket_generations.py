@@ -27,9 +27,10 @@ PAUSED: Final = SimOptions(workload="buckets", seconds=18, faults=("pause", "iso
 SEPARATED: Final = SimOptions(workload="buckets", seconds=9, faults=("partition",), nodes=3)
 TWO_SEPARATED: Final = replace(SEPARATED, nodes=5)
 WHY: Final = "only this workload replaces buckets"
+RARE: Final = "a request must reach a node just before that learns of a swap; a scenario covers it"
 
 
-@mutant("A read that learns of a newer ring stays in its retired bucket epoch.", ("model",), PAUSED, WHY)
+@mutant("A read that learns of a newer ring stays in its retired bucket epoch.", ("model",), PAUSED, WHY, RARE)
 def reads_stay_in_a_retired_bucket_generation(patches: Patches) -> None:
     def of_get(self: Any, request: GetRequest) -> Any:
         return genuine(self, request) if request.bucket == bucket_name(request.bucket) else request
@@ -37,7 +38,9 @@ def reads_stay_in_a_retired_bucket_generation(patches: Patches) -> None:
     genuine = patches.replace(LiveBuckets, "of_get", of_get)
 
 
-@mutant("A write that learns of a newer ring is acknowledged in its retired bucket epoch.", ("model",), PAUSED, WHY)
+@mutant(
+    "A write that learns of a newer ring is acknowledged in its retired bucket epoch.", ("model",), PAUSED, WHY, RARE
+)
 def writes_end_in_a_retired_bucket_generation(patches: Patches) -> None:
     patches.replace(NodeView, "is_retired", lambda self, key: False)
     patches.replace(LiveBuckets, "ends", lambda self, key, waiting: False)

@@ -35,7 +35,7 @@ from quorate_testing.sim.options import SimOptions
 
 @mutant(
     "A store that has lost its data restarts its version counters.",
-    ("dot", "D"),
+    ("dot", "D", "record"),
     SimOptions(seconds=20, faults=("wipe", "power")),
     "few faults lose data",
 )

@@ -18,7 +18,9 @@ from quorate.interface.store import Admin, KeysRequest, MembershipChange
 from quorate.metadata.bucket_epochs import UNUSED
 from quorate.node.admin.reports import bucket_census
 from quorate.values.elements.changes import IF_UNCHANGED
+from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import APPLY, COMMIT
+from tests.planted_bugs import caught
 from tests.unit.bucket_commands import delete, done, sizes, step, stored, write
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.transaction_cluster import TransactionCluster
@@ -101,6 +103,38 @@ def test_requests_during_a_swap_see_one_bucket_epoch_and_no_read_fails(conflicts
     assert set(values(cluster, node=4)) <= {b"old", b"new"} and len(values(cluster, node=3)) == len(KEYS)
     cluster.run_until(lambda: bool(replies), "the swap is decided")
     assert values(cluster, node=2) == [b"new"] * len(KEYS)
+
+
+def with_a_swap_that_node_3_has_missed() -> MembershipCluster:
+    cluster = MembershipCluster()
+    load(cluster, b"old")
+    staged = done(step(cluster, "stage"))["staged"]
+    fill(cluster, stored_bucket(b"b", staged), b"new")
+    transmit = cluster.transmit
+    cluster.transmit = lambda sender, target, message: None if target == 3 else transmit(sender, target, message)
+    cluster.nodes[1].change_bucket_epoch(b"b", "swap", staged, lambda reply: None)
+    first, second, third = (node.view for node in cluster.nodes.values())
+    cluster.run_until(lambda: first.version == second.version > third.version, "the swap is decided")
+    cluster.transmit = transmit
+    return cluster
+
+
+def test_a_read_at_a_node_that_has_missed_a_swap_sees_the_new_epoch() -> None:
+    assert set(values(with_a_swap_that_node_3_has_missed(), node=3)) == {b"new"}
+
+
+def test_a_write_at_a_node_that_has_missed_a_swap_is_not_acknowledged_in_the_old_epoch() -> None:
+    cluster = with_a_swap_that_node_3_has_missed()
+    result = cluster.call(partial(cluster.nodes[3].put, PutRequest(b"b", KEYS[0], b"late")))
+    assert isinstance(result, Failure) or b"late" in values(cluster)
+
+
+@pytest.mark.sources
+def test_requests_that_stay_in_a_retired_epoch_are_caught() -> None:
+    with caught("reads-stay-in-a-retired-bucket-generation"):
+        test_a_read_at_a_node_that_has_missed_a_swap_sees_the_new_epoch()
+    with caught("writes-end-in-a-retired-bucket-generation"):
+        test_a_write_at_a_node_that_has_missed_a_swap_is_not_acknowledged_in_the_old_epoch()
 
 
 def test_a_load_is_invisible_until_its_swap_and_a_rollback_can_be_undone() -> None:
