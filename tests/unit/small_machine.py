@@ -11,9 +11,10 @@ from math import ceil
 
 from quorate.adapters.storage.memory import FRESH, CopiedPin, MemoryEngine
 from quorate.base.errors import StorageError
-from quorate.base.ports import DiskReads, OpenReport, Space, Witness, WriteOperation
+from quorate.base.ports import OpenReport, Space, Witness, WriteOperation
 from quorate_testing.sim.clocks import WALL_START_MS, MachineClock
 from quorate_testing.sim.loop import Callback, Process, Timer, VirtualLoop
+from quorate_testing.sim.slow_reads import SlowReads
 
 START_MS = 1_800_000_000_000
 """The wall clock when a test begins."""
@@ -135,6 +136,7 @@ class DictEngine:
         self.report = FRESH
         self.failure: StorageError | None = None
         self.free = 0.5
+        self.reads = SlowReads(ports, ports, 0.0, 100_000)
         self.held_syncs: list[Callable[[StorageError | None], None]] | None = None
 
     @property
@@ -158,17 +160,14 @@ class DictEngine:
         self.report = OpenReport(False, clean, not clean and self._witness != Witness.AGREES, self._witness)
 
     def get(self, space: Space, key: bytes) -> bytes | None:
+        self.reads.on_get((space, key))
         return self._data.store.get(space, key)
 
     def get_many(self, space: Space, keys: list[bytes]) -> list[bytes | None]:
         return [self.get(space, key) for key in keys]
 
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        return self._data.store.scan(space, start, end, reverse)
-
-    @property
-    def reads(self) -> DiskReads:
-        return self._data.store.reads
+        return self.reads.scanned(space, self._data.store.scan(space, start, end, reverse))
 
     def bulk_scan(self, space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         return self.scan(space, start, end)
@@ -180,6 +179,7 @@ class DictEngine:
         if self.failure is not None:
             raise self.failure
         self._data.store.write(batch)
+        self.reads.on_write(batch)
 
     def sync(self, done: Callable[[StorageError | None], None]) -> None:
         self._witness = Witness.AGREES

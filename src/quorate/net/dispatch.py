@@ -35,6 +35,8 @@ class Dispatch:
         """The connected peers that joined the cluster in a ring that this node has not received yet."""
         self.refuses_newcomer: Callable[[int, Any, float], bool] = lambda member, message, age_ms: False
         """Called with each message from one of `newcomers`. If it returns True, the message is not handled."""
+        self.parks: Callable[[int, Any, float], bool] | None = None
+        """Set while the disk is slow. If it returns True for a message, it delivers that message again later."""
         self.replier = 0
         """The number of the member that sent the latest reply."""
         self.reply_age_ms = 0.0
@@ -77,6 +79,8 @@ class Dispatch:
         if check is not None:
             check(message)
         if self.newcomers and member in self.newcomers and self.refuses_newcomer(member, message, age_ms):
+            return
+        if self.parks is not None and self.parks(member, message, age_ms):
             return
         handler = self._handlers.get(kind)
         if handler is None:

@@ -186,7 +186,6 @@ class Node:
         """Flush queued records and Merkle trees. Close the transport before this call, and the engine after it."""
         self.ports.tasks.stop()
         self.groups.apply_stable()
-        self.storage.cold_reads.stop()
         self.storage.commits.flush()
         self.incarnations.save()
         stop_trees(self.ports.engine, self.read_only_mode, self.storage)
@@ -244,6 +243,7 @@ class Node:
         self.introductions.on_disconnected(member)
         self.handoff.on_disconnected(member)
         self.page_transfer.on_disconnected(member)
+        self.coordinator.cold_requests.on_disconnected(member)
         self.peers.detector.on_disconnected(member, now_ms)
         self.groups.on_disconnected(member)
         self.peers.requests.on_disconnected(member)
@@ -270,7 +270,9 @@ class Node:
 
     def pages(self, bucket: bytes, key: bytes) -> PageSet:
         partition = self.coordinator.place(self.view.bucket(bucket), bucket, key)[0]
-        return self.storage.pages.of(storage_key(partition, self.view.bucket_epochs.read_as(bucket), key))
+        return self.storage.pages.of(
+            storage_key(partition, self.view.bucket_epochs.read_as(bucket), key), may_wait=True
+        )
 
     def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin | Failure], None]) -> None:
         try:
@@ -467,7 +469,8 @@ class Node:
         self.ring_service.on_ring += [self.indexes.on_ring, self.newcomers.on_ring, self.notifications.on_ring]
 
     def _register_handlers(self) -> None:
-        forwarded = ForwardTarget(self.coordinator.parts, self._serve_forwarded).on_forward
+        target = ForwardTarget(self.coordinator.parts, self._serve_forwarded)
+        forwarded, self.coordinator.cold_requests.refuse_forward = target.on_forward, target.refuse
         on_reply = self.peers.dispatch.on_reply
         replica = self.replica
         handlers: dict[type, Handler] = {

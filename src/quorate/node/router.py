@@ -18,6 +18,7 @@ first rewrites the request to use the name of the bucket's current epoch (`node.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -41,6 +42,7 @@ from quorate.node.available.merging.path import MergingPath
 from quorate.node.available.plain.operations import PlainOperations
 from quorate.node.available.plain.path import PlainPath
 from quorate.node.available.plain.replacing import PlainPut
+from quorate.node.cold_requests import ColdRequests
 from quorate.node.common.buckets.live_buckets import LiveBuckets
 from quorate.node.common.buckets.lone_writes import LoneWrites
 from quorate.node.common.context import NodeContext
@@ -76,8 +78,12 @@ class Router(NodeContext):
         self._merging = MergingPath(operations, admission, self.leases)
         self.group_path = GroupPath(operations, admission, self.leases.locks)
         self.coordinator = self._plain
+        self._cold_reads = storage.cold_reads
+        self.cold_requests = ColdRequests(self)
 
     def get(self, request: GetRequest, reply: GetReply, remaining_ms: int = 0) -> None:
+        if self._cold_reads.is_on and not remaining_ms and self.cold_requests.parks(request, reply, self.get):
+            return
         traffic = self.load.traffic
         # Skip forwarded requests: the client's node has already counted them for the hot-key report.
         if not remaining_ms:
@@ -93,6 +99,13 @@ class Router(NodeContext):
             self._plain.get(Get(bucket, request, reply, remaining_ms))
 
     def put(self, request: PutRequest, reply: PutReply, remaining_ms: int = 0, caught_up: bool = False) -> None:
+        """A put that is `caught_up` has waited already, for the disk and for other replicas."""
+        if (
+            self._cold_reads.is_on
+            and not (remaining_ms or caught_up)
+            and self.cold_requests.parks(request, reply, self.put)
+        ):
+            return
         traffic = self.load.traffic
         if not remaining_ms:
             traffic.countdown -= 1
@@ -112,6 +125,8 @@ class Router(NodeContext):
             self._plain.put(PlainPut(bucket, request, reply, remaining_ms, caught_up))
 
     def change_expiry(self, request: ExpiryRequest, reply: ExpiryReply) -> None:
+        if self._cold_reads.is_on and self.cold_requests.parks(request, reply, self.change_expiry):
+            return
         if self.view.has_bucket_epochs:
             request = replace(request, bucket=self.view.bucket_epochs.live(bucket_name(request.bucket)))
         bucket = self.view.bucket(request.bucket)
@@ -124,7 +139,7 @@ class Router(NodeContext):
         if refusal is not None:
             reply(self.load.put_failed(refusal))
         elif bucket.serialised:
-            change_register_expiry(self.put, request, timeout_ms, reply)
+            change_register_expiry(partial(self.put, caught_up=True), request, timeout_ms, reply)
         else:
             ExpiryOperation(self, self.leases.grantor, request, timeout_ms, reply).start()
 

@@ -23,6 +23,7 @@ from quorate.replica.decoded_records import DecodedRecords
 from quorate.replica.hint_store import NodeHintStore
 from quorate.replica.lone_spans import LoneSpans
 from quorate.replica.new_versions import NodeVersions
+from quorate.replica.pages.cold_pages import ColdPages
 from quorate.replica.pages.store import PageStore
 from quorate.replica.registers.emptied_note import EmptiedNote
 from quorate.replica.registers.register_store import RegisterStore
@@ -49,6 +50,7 @@ class NodeStorage(Storage):
         self._node_view, self._number = view, ports.number
         super().__init__(ports, read_only_mode, view, background, on_failure)
         engine = ports.engine
+        self.cold_pages = ColdPages(self.cold_reads, self.pages, self.records)
         self.stamps = load_stamps(engine, self.commits)
         self.completions = CompletionStore(ports, self.commits)
         self.lone_spans = LoneSpans(ports, view, self)
@@ -68,7 +70,7 @@ class NodeStorage(Storage):
 
     def _open_values(self, ports: Ports) -> Values:
         options = ports.options
-        self.pages = PageStore(self.commits, ports.clock, ports.count)
+        self.pages = PageStore(self.commits, self.cold_reads, ports.clock, ports.count)
         self.deduplication = DeduplicationStore(ports.engine, self.commits)
         self.recent = RecentOperations(ports.clock, self.began_empty, options.clock_skew_max_ms, options.grace_ms)
         self.arrivals = Arrivals()

@@ -17,6 +17,7 @@ from quorate.base.limits import COLD_REQUESTS_BYTES_MAX, COLD_REQUESTS_MAX, COLD
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Row, Space
 from quorate.base.steps import Wait
+from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.record_cache import RecordCache
 
 Find = Callable[[], list[Row]]
@@ -45,52 +46,60 @@ class _Parked:
 class ColdReads:
     """The work on one node that waits for the disk."""
 
-    def __init__(self, ports: Ports, cache: RecordCache) -> None:
+    def __init__(self, ports: Ports, commits: CommitQueue, cache: RecordCache) -> None:
+        self._commits = commits
         self._ports = ports
         self._reads = ports.engine.reads
         self._cache = cache
         self.is_on = False
         """True while the disk is slow, or requests are parked. Otherwise callers can skip all checks."""
+        self.on_switch: Callable[[], None] = lambda: None
+        """Called when `is_on` has changed."""
         self.write_rows: list[Callable[[bytes], list[Row]]] = []
         """Hooks that return the other rows that a write of a storage key reads, such as its index entries."""
         self.referenced_rows: Callable[[bytes], list[Row]] = lambda key: []
-        """A hook that returns the rows that the record of a storage key refers to. The record is warm."""
+        """A hook that returns the cold rows that the record of a storage key refers to. The record is warm."""
         self.requests: dict[_Parked, float] = {}
         """The parked requests with their deadlines, oldest first."""
         self._size_bytes = 0
         self._lanes: dict[object, deque[_Parked]] = {}
         self._readers: dict[Row, list[_Parked]] = {}
         self._warm_requests = 0
-        self._is_slow = self._has_timer = self._has_stopped = False
+        self._is_slow = self._has_timer = False
         self._reads.watch(self._on_speed)
-
-    def stop(self) -> None:
-        self._has_stopped = True
 
     def _on_speed(self, is_slow: bool) -> None:
         self._is_slow, self._warm_requests = is_slow, 0
-        self.is_on = is_slow or bool(self.requests)
+        self._switch()
+
+    def _switch(self) -> None:
+        if self.is_on != (self._is_slow or bool(self.requests)):
+            self.is_on = not self.is_on
+            self.on_switch()
 
     # --- Which rows are cold ---
 
     def cold(self, rows: Iterable[Row]) -> list[Row]:
-        return [row for row in rows if self._reads.is_cold(row)] if self._is_slow else []
+        return [row for row in rows if self._is_cold(row)] if self._is_slow else []
+
+    def _is_cold(self, row: Row) -> bool:
+        return not self._commits.holds(row[1]) and self._reads.is_cold(row)
 
     def cold_for(self, keys: Iterable[bytes], writes: bool) -> list[Row]:
         """The cold rows that reads or writes of these storage keys need."""
         found: list[Row] = []
         for key in keys if self._is_slow else ():
-            if self._cache.get(key) is None and self._reads.is_cold((Space.DATA, key)):
+            if self._cache.get(key) is None and self._is_cold((Space.DATA, key)):
                 found.append((Space.DATA, key))
             elif writes:
-                found += self.cold(self.referenced_rows(key))
+                found += self.referenced_rows(key)
             if writes:
                 for rows_of in self.write_rows:
                     found += self.cold(rows_of(key))
         return found
 
     def would_park(self, key: bytes, writes: bool) -> bool:
-        return self.is_on and (key in self._lanes or bool(self.cold_for([key], writes)))
+        return key in self._lanes or bool(self.cold_for([key], writes))
 
     # --- Waiting ---
 
@@ -112,7 +121,8 @@ class ColdReads:
             return True
         work = _Parked(lanes, find, resume)
         self.requests[work] = self._ports.clock.monotonic_ms() + COLD_WAIT_MS_MAX
-        self.is_on, work.size_bytes = True, size_bytes
+        self._switch()
+        work.size_bytes = size_bytes
         self._size_bytes += size_bytes
         for lane in work.lanes:
             self._lanes.setdefault(lane, deque()).append(work)
@@ -122,15 +132,22 @@ class ColdReads:
 
     def when_warm(self, find: Find, resume: Callable[[bool], None]) -> None:
         """Call `resume(True)` when the rows are warm, possibly now. It never refuses, so callers bound their number."""
-        self._advance(_Parked([], find, resume))
+        if self._is_slow:
+            self._advance(_Parked([], find, resume))
+        else:
+            resume(True)
+
+    def warmed(self, find: Find) -> Wait[bool]:
+        """Like `when_warm`, for a coroutine."""
+        return Wait(partial(self.when_warm, find))
 
     def records(self, keys: Sequence[bytes], writes: bool = False) -> Wait[bool]:
         """Wait until these storage keys can be read, or also written, without the disk."""
-        return Wait(partial(self.when_warm, partial(self.cold_for, keys, writes)))
+        return self.warmed(partial(self.cold_for, keys, writes))
 
     def rows(self, space: Space, keys: Sequence[bytes]) -> Wait[bool]:
         """Wait until the engine can return these rows without the disk."""
-        return Wait(partial(self.when_warm, lambda: self.cold([(space, key) for key in keys] if self.is_on else [])))
+        return self.warmed(lambda: self.cold([(space, key) for key in keys]))
 
     def _begin_round(self, work: _Parked, rows: list[Row]) -> None:
         work.unread = [row for row in dict.fromkeys(rows) if row not in work.seen]
@@ -158,7 +175,7 @@ class ColdReads:
 
     def _advance(self, work: _Parked) -> None:
         """Read the next rows that `work` needs. If there are none, resume it, unless earlier work is in its lanes."""
-        if work.has_ended or work.reading or self._has_stopped:
+        if work.has_ended or work.reading or self._ports.tasks.stopped:
             return
         if work.rounds < _ROUNDS_MAX:
             self._begin_round(work, work.find())
@@ -169,7 +186,7 @@ class ColdReads:
         work.has_ended, work.unread = True, []
         self.requests.pop(work, None)
         self._size_bytes -= work.size_bytes
-        self.is_on = self._is_slow or bool(self.requests)
+        self._switch()
         for lane in work.lanes:
             waiting = self._lanes[lane]
             waiting.popleft()
@@ -187,7 +204,7 @@ class ColdReads:
                 return
 
     def _set_timer(self) -> None:
-        if self.requests and not self._has_timer and not self._has_stopped:
+        if self.requests and not self._has_timer and not self._ports.tasks.stopped:
             self._has_timer = True
             self._ports.scheduler.call_later(COLD_WAIT_MS_MAX / 10, self._refuse_late)
 
@@ -195,7 +212,7 @@ class ColdReads:
         self._has_timer, now_ms = False, self._ports.clock.monotonic_ms()
         self._set_timer()
         for work, deadline_ms in list(self.requests.items()):
-            if deadline_ms > now_ms or self._has_stopped:
+            if deadline_ms > now_ms or self._ports.tasks.stopped:
                 return
             for row in work.seen:  # A hanging disk must not keep refused requests in memory.
                 if work in self._readers.get(row, ()):

@@ -18,10 +18,20 @@ class Slice:
     def __init__(self, engine: Engine) -> None:
         self._reads = engine.reads
         self._began_ms = engine.reads.waited_ms
+        self._first_row_ms = -1.0
 
     def is_over(self) -> bool:
         """True if the scan should let other work run. Ask only after some progress: one seek can take longer."""
         return self._reads.waited_ms - self._began_ms >= SCAN_WAIT_MS_MAX
+
+    def ends_before_row(self) -> bool:
+        """Like `is_over`, for a request that seeks anew for each slice. Call it before each row.
+
+        The first seek does not count. Otherwise a slice would return one row of the block that it has waited for.
+        """
+        if self._first_row_ms < 0:
+            self._first_row_ms = self._reads.waited_ms
+        return self._reads.waited_ms - self._first_row_ms >= SCAN_WAIT_MS_MAX
 
     def rest_ms(self) -> float:
         """The pause after which background work has held up requests for only a quarter of the time."""

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from functools import cached_property
 
 from msgspec import UNSET
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from quorate.base.errors import StorageError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
@@ -128,14 +128,17 @@ class Cluster:
         skew_ms: float = 200.0,
         level: int = 0,
         may_upgrade: bool = False,
+        slow_reads: bool = False,
     ) -> None:
         """`table`: what buckets declare at first, if that is not `defaults` for all. `skew_ms`: how far a clock may be
         off. `level`: the feature level; 0 for the highest. With `may_upgrade`, some seeds then begin one lower."""
         self.loop = loop
-        self._skew_ms = skew_ms
+        self._skew_ms, self._slow_reads = skew_ms, slow_reads
         self.defaults = defaults
         self.observer = observer
         self.options = options or NodeOptions()
+        if slow_reads:  # The workloads have few keys, which would all fit in the cache.
+            self.options = replace(self.options, record_cache_bytes=0)
         self._days_ms = 0
         self.clock_moves = 0
         """How often a wall clock was moved."""
@@ -230,6 +233,8 @@ class Cluster:
             monotonic_offset_ms=rng.uniform(0.0, 1e9),
         )
         disk = Disk(self.loop, self.streams.stream("disk", number), self.observer.of_member(number))
+        if self._slow_reads:
+            disk.read_ms, disk.cached_rows = rng.choice((0.3, 1.0, 5.0)), rng.choice((4, 16, 64))
         machine = Machine(number, own, founding, newborn, disk, clock)
         disk.on_failed = lambda error: self.on_disk_failed(machine, error)
         return machine

@@ -35,7 +35,7 @@ from quorate.values.pages.page_log import LOGS, pages_in
 from quorate.values.pages.page_set import ID_BYTES, PAGES
 from quorate_testing.sim.loop import Process, VirtualLoop
 from quorate_testing.sim.random_streams import SeededRng
-from quorate_testing.sim.slow_reads import ROWS_PER_BLOCK, SlowReads
+from quorate_testing.sim.slow_reads import SlowReads
 
 UNSYNCED_BATCHES_MAX = 20_000
 """Above this the oldest half counts as written back, as an operating system would have done by then."""
@@ -330,7 +330,6 @@ class SimEngine:
         return [self.get(space, key) for key in keys]
 
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        self.reads.wait()
         asked, space = space, _kept_in(space, start)
         self._check_read()
         keys, values = self._disk.keys[space], self._disk.values[space]
@@ -340,7 +339,9 @@ class SimEngine:
             found = [key for key in found if (key > block.keys[-1] if reverse else key < block.keys[0])]
         else:
             block = None
-        return self._pairs(asked, [(key, values[key]) for key in (reversed(found) if reverse else found)], block)
+        return self.reads.scanned(
+            asked, self._pairs([(key, values[key]) for key in (reversed(found) if reverse else found)], block)
+        )
 
     def bulk_scan(self, space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         return self.scan(space, start, end)
@@ -348,22 +349,16 @@ class SimEngine:
     def pin(self) -> CopiedPin:
         return CopiedPin([*self.scan(Space.DATA, b"", PAGES), *self.scan(Space.DATA, PAGES, PAGES + b"\xff")])
 
-    def _pairs(
-        self, space: Space, pairs: list[tuple[bytes, bytes]], block: BadBlock | None
-    ) -> Iterator[tuple[bytes, bytes]]:
-        for count, pair in enumerate(pairs, 1):
+    def _pairs(self, pairs: list[tuple[bytes, bytes]], block: BadBlock | None) -> Iterator[tuple[bytes, bytes]]:
+        for pair in pairs:
             self._check_read()
-            if count % ROWS_PER_BLOCK == 0:
-                self.reads.wait()
-            self.reads.cache((space, pair[0]))
             yield pair
         if block is not None:
             raise block.error("a scan")
 
     def write(self, batch: Sequence[WriteOperation]) -> None:
         self._check_write()
-        for space, key, _ in batch:
-            self.reads.cache((space, key))
+        self.reads.on_write(batch)
         if any(key.startswith(PAGES) for _, key, _ in batch):
             for _, key, value in batch:
                 if value and key.startswith(LOGS):

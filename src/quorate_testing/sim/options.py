@@ -50,6 +50,8 @@ class SimOptions(msgspec.Struct, frozen=True):
     """The parts of the mixed or transactions workload to run; empty: the seed chooses."""
     level: int = 0
     """The cluster's feature level; 0: the highest."""
+    slow_reads: bool = False
+    """True to give every seed slow disks, instead of a quarter of them."""
     small_pages: bool = False
     """Collections get pages of about two elements (`pages.py`)."""
 

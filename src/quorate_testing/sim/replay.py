@@ -41,6 +41,8 @@ def replay_command(seed: int, options: SimOptions) -> str:
         if value != getattr(defaults, name):
             option = name.replace("_", "-")
             words.append(f"--{option} {value:.12g}" if isinstance(value, float) else f"--{option} {value}")
+    if options.slow_reads:
+        words.append("--slow-reads")
     if options.small_pages:
         words.append("--small-pages")
     if options.features:
@@ -49,9 +51,9 @@ def replay_command(seed: int, options: SimOptions) -> str:
         words.append(f"--faults '{','.join(options.faults) or 'none'}'")
     if options.skipped:
         words.append(f"--skip {ranges_of(options.skipped)}")
-    assert {*_DIRECT, "small_pages", "features", "faults", "skipped"} == set(msgspec.structs.asdict(options)), (
-        "an option that it does not tell"
-    )
+    assert {*_DIRECT, "small_pages", "slow_reads", "features", "faults", "skipped"} == set(
+        msgspec.structs.asdict(options)
+    ), "an option that it does not tell"
     return " ".join(words)
 
 

@@ -42,6 +42,7 @@ from quorate_testing.sim.placement_check import check_copies, check_placement
 from quorate_testing.sim.quorums import check_quorums
 from quorate_testing.sim.random_streams import Streams
 from quorate_testing.sim.register_client import BUCKET_REGISTERS
+from quorate_testing.sim.slow_reads import has_slow_reads
 from quorate_testing.sim.swarm import COLLECT_QUIET_MS, SWEEP_INTERVAL_MS, choose
 from quorate_testing.sim.tables.run import TableSimulation
 from quorate_testing.sim.trace import Trace
@@ -135,6 +136,7 @@ class Simulation:
             layout=choices.layout,
             table=choices.table,
             level=options.level,
+            slow_reads=has_slow_reads(streams, options),
         )
         availability = Availability(self.cluster) if set(options.faults) <= {ONE_DOWN} else None
         self.workload = Workload(

@@ -5,22 +5,26 @@ A background read takes virtual time. A read on the event loop cannot, so it is 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from quorate.base.ports import Row
-from quorate_testing.sim.loop import Process
-from quorate_testing.sim.random_streams import SeededRng
+from quorate.base.ports import Rng, Row, Scheduler, Space, WriteOperation
+from quorate_testing.sim.options import SimOptions
+from quorate_testing.sim.random_streams import Streams
 
 ROWS_PER_BLOCK: Final = 4
-"""A scan waits for the disk when it begins, and after every so many rows."""
+"""A scan waits for the disk once for so many cold rows."""
+
+
+def has_slow_reads(streams: Streams, options: SimOptions) -> bool:
+    return options.slow_reads or streams.stream("slow reads").chance(0.25)
 
 
 class SlowReads:
     """Every row is cold, even an absent one, until it is read or written."""
 
-    def __init__(self, process: Process, rng: SeededRng, read_ms: float, rows_max: int) -> None:
-        self._process = process
+    def __init__(self, scheduler: Scheduler, rng: Rng, read_ms: float, rows_max: int) -> None:
+        self._scheduler = scheduler
         self._rng = rng
         self._read_ms = read_ms
         self._rows_max = rows_max
@@ -44,12 +48,12 @@ class SlowReads:
 
     def warm(self, row: Row, done: Callable[[Row], None]) -> None:
         def on_read() -> None:
-            self.cache(row)
+            self._cache(row)
             done(row)
 
-        self._process.call_later(self._read_ms * (0.25 + 1.5 * self._rng.random()), on_read)
+        self._scheduler.call_later(self._read_ms * (0.25 + 1.5 * self._rng.random()), on_read)
 
-    def cache(self, row: Row) -> None:
+    def _cache(self, row: Row) -> None:
         if self._read_ms:
             self._cached[row] = None
             if len(self._cached) > self._rows_max:
@@ -57,9 +61,19 @@ class SlowReads:
 
     def on_get(self, row: Row) -> None:
         if self.is_cold(row):
-            self.wait()
+            self.waited_ms += self._read_ms
             self.on_blocked(row)
-            self.cache(row)
+            self._cache(row)
 
-    def wait(self) -> None:
-        self.waited_ms += self._read_ms
+    def on_write(self, batch: Sequence[WriteOperation]) -> None:
+        for space, key, _ in batch if self._read_ms else ():
+            self._cache((space, key))
+
+    def scanned(self, space: Space, pairs: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+        cold = 0
+        for pair in pairs:
+            if self.is_cold(row := (space, pair[0])):
+                self.waited_ms += 0 if cold % ROWS_PER_BLOCK else self._read_ms
+                cold += 1
+                self._cache(row)
+            yield pair

@@ -1,7 +1,7 @@
 """A replica's handling of batched reads and writes (`batch`). One reply confirms all the requests that simply succeed.
 
 Any other request goes to `replica` as a single `Read` or `Write`, in order, and gets its own reply. The batch's
-reply lists it as *apart*. So only `replica` deals with refusals, merges and waiting for a ring.
+reply lists it as *apart*. So only `replica` deals with refusals, merges and waiting for a ring or the disk.
 """
 
 from __future__ import annotations
@@ -50,9 +50,10 @@ class BatchReplica:
     def on_reads(self, member: int, message: ReadBatch, age_ms: float) -> None:
         number, remaining_ms, version = message.id, message.remaining_ms, message.ring_version
         usual = remaining_ms > age_ms and self._serves(version)
+        cold = self._storage.cold_reads
         apart: list[int] = []
         for place, (key, digest) in enumerate(message.reads):
-            if not (usual and self._holds(key, digest)):
+            if not usual or (cold.is_on and cold.would_park(key, False)) or not self._holds(key, digest):
                 apart.append(place)
                 self._dispatch.deliver(member, Read(number + 1 + place, remaining_ms, version, key, False), age_ms)
         self._send(member, ReadBatchReply(number, _OK, apart))
@@ -85,6 +86,9 @@ class BatchReplica:
             or flags & (FLAG_FSYNC | FLAG_REGISTER)
             or not is_storage_key(key, self._partitions)
         ):
+            return False
+        cold = self._storage.cold_reads
+        if cold.is_on and cold.would_park(key, True):
             return False
         return not self._view.is_retired(key) and not self._bootstrap.may_lack_writes(key)
 

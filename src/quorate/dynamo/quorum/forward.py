@@ -280,6 +280,11 @@ class ForwardTarget:
             raise PeerError(f"a peer forwarded a bad request: {error}") from error
         self._serve(member, message.id, request, remaining_ms)
 
+    def refuse(self, member: int, message: Any, failure: Failure) -> None:
+        """Refuse a request without serving it. A duplicate gets no reply, because the original may have run."""
+        if self._is_new(member, message.id):
+            self._parts.ports.transport.send(member, ForwardReply(message.id, failure))
+
     def _is_new(self, member: int, number: int) -> bool:
         """Remember the forwarded write with the id `number`. Returns False if it is a duplicate of a recent one."""
         seen = self._seen

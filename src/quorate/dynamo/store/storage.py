@@ -40,7 +40,7 @@ class Storage:
         self.commits = CommitQueue(engine, ports.scheduler, on_failure)
         self.epochs = Epochs(member=ports.number, engine=engine, clock=clock, rng=ports.rng, on_failure=on_failure)
         self.cache = RecordCache(options.record_cache_bytes)
-        self.cold_reads = ColdReads(ports, self.cache)
+        self.cold_reads = ColdReads(ports, self.commits, self.cache)
         self.trees = Trees(ports, read_only_mode, view, background, self.commits, self.cache)
         self.hybrid_clock = HybridLogicalClock(options.clock_skew_max_ms)
         self.versions = self._open_versions(ports)

@@ -32,6 +32,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.pages.transfer import PageTransfer
 from quorate.replica.pages.store import Guard
 from quorate.storage.commit_queue import no_waiter
+from quorate.storage.scans import Slice
 from quorate.values.pages.layout import paged_bytes, paged_rows, roots_in
 from quorate.values.pages.page_log import LOGS
 from quorate.values.pages.page_set import ID_BYTES, LEAF, PAGES, children_in, id_of, page_key
@@ -91,16 +92,16 @@ class PageCollector(Component):
     async def _follow_writes(self) -> float | None:
         due, before, self._written = [], self._written, dict(self._store.written)
         for place, (key, written_bytes) in enumerate(self._written.items(), 1):
-            if written_bytes >= _WRITTEN_BYTES_MIN and self._is_due(key, written_bytes, before.get(key, 0)):
+            if written_bytes >= _WRITTEN_BYTES_MIN and await self._is_due(key, written_bytes, before.get(key, 0)):
                 due.append(key)
             if not place % SCAN_CHUNK_RECORDS:
                 await pause(self._ports, _PAUSE_MS)
         await self._collect(due, admitted=False)
         return 0 if self._is_on() else None
 
-    def _is_due(self, key: bytes, written_bytes: int, before_bytes: int) -> bool:
+    async def _is_due(self, key: bytes, written_bytes: int, before_bytes: int) -> bool:
         """True if `key` has enough garbage to collect. `before_bytes` is `written_bytes` at the last check."""
-        record = self._record_of(key)
+        record = await self._record_of(key)
         rows = paged_rows(record) if written_bytes != before_bytes else 0
         return written_bytes >= paged_bytes(record) // 2 + (rows * _BUSY_BYTES_PER_ROW if rows > _BUSY_ROWS_MIN else 0)
 
@@ -121,7 +122,7 @@ class PageCollector(Component):
                 break
             self._walk_from = prefix_end(page_key(key))
             self._walked += 1
-            if self._verifies or not paged_bytes(self._record_of(key)):
+            if self._verifies or not paged_bytes(await self._record_of(key)):
                 due.append(key)
             await pause(self._ports, 5 * _PAUSE_MS)
         await self._collect(due, admitted=True)
@@ -132,11 +133,20 @@ class PageCollector(Component):
         first = next(iter(self._ports.engine.scan(Space.DATA, start, LOGS)), None)
         return None if first is None else first[0][len(page_key(b"")) : -ID_BYTES]
 
-    def _record_of(self, key: bytes) -> Record | None:
+    async def _record_of(self, key: bytes) -> Record | None:
+        await self._storage.cold_reads.records([key])
         try:
             return self._storage.records.previous(key)[0] if self._is_on() else None
         except StorageError:
             return None
+
+    async def _warm_roots(self, key: bytes) -> None:
+        """Wait until `_held_roots` needs no disk."""
+        await self._storage.cold_reads.records([key])
+        await self._storage.cold_reads.rows(Space.HINTS, [hint_key(one, key) for one in self._storage.hints.by_replica])
+
+    def _warm_page(self, key: bytes, page: bytes) -> Wait[bool]:
+        return self._storage.cold_reads.warmed(lambda: self._store.cold_rows(key, page))
 
     def _held_roots(self, key: bytes) -> list[bytes]:
         """The roots of all trees that this node needs for `key`. Raises `StorageError`, also if the record is damaged.
@@ -158,6 +168,7 @@ class PageCollector(Component):
         """Collect the garbage of `keys`. With `admitted`, obey the rate limit of background work."""
         guards, own = self._store.guards, {}
         for place, key in enumerate(keys, 1):
+            await self._warm_roots(key)
             try:
                 if key not in guards and self._is_on():
                     self._store.begin_guard(key, self._held_roots(key))
@@ -190,7 +201,10 @@ class PageCollector(Component):
             await (admission(self._ports, self._load.background, 1) if admitted else pause(self._ports, _PAUSE_MS))
             if not await self._mark(key, guard, marked):
                 return
+            time = Slice(self._ports.engine)
             start = self._sweep(key, guard, marked, start)
+            if time.is_over():
+                await pause(self._ports, time.rest_ms())
         lost = [page for page, found in marked.items() if not found and page not in guard.added]
         if lost:
             await self._restore(key, lost)
@@ -205,6 +219,7 @@ class PageCollector(Component):
             marked[page] = False
             if page[0] == LEAF:
                 continue
+            await self._warm_page(key, page)
             encoded = self._store.encoded(key, page)
             if encoded is None:
                 await self._restore(key, [page])
@@ -220,7 +235,7 @@ class PageCollector(Component):
         self._storage.commits.flush()
         if guard.roots:  # The flush has run callbacks that used another tree, which must be marked first.
             return start
-        size_bytes = 0
+        size_bytes, time = 0, Slice(self._ports.engine)
         scan = self._ports.engine.scan(Space.DATA, start, prefix_end(page_key(key)))
         for count, (stored_key, encoded) in enumerate(scan, 1):
             page = stored_key[-ID_BYTES:]
@@ -231,7 +246,7 @@ class PageCollector(Component):
             elif page not in guard.added:
                 self._store.remove(key, page)
             size_bytes += len(encoded)
-            if count >= 2 * SCAN_CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
+            if count >= 2 * SCAN_CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES or time.ends_before_row():
                 return stored_key + b"\0"
         return None
 
@@ -270,6 +285,7 @@ class PageCollector(Component):
         logs.begin_round()
         keys = list(logs.by_key)
         for key in keys:
+            await self._warm_roots(key)
             try:
                 roots = self._held_roots(key) if self._is_on() else []
             except StorageError:
@@ -288,6 +304,8 @@ class PageCollector(Component):
         logs = self._store.logs
         own = logs.by_key[key]
         while self._is_on() and logs.by_key.get(key) is own and logs.has_older(key, own.sealed):
+            if own.needed:
+                await self._warm_page(key, next(reversed(own.needed)))
             if own.needed:
                 self._store.store_needed(key)
                 await self._pace(1)

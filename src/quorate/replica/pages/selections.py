@@ -14,12 +14,14 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX, PAGE_FETCHES_MAX
 from quorate.base.node_ports import Ports
+from quorate.base.ports import Space
 from quorate.net.waits import pause, run
 from quorate.replica.pages.store import SELECTING, PageStore
+from quorate.storage.cold_reads import ColdReads
 from quorate.storage.element_types import Element
 from quorate.values.pages.layout import paged_in, roots_of
 from quorate.values.pages.long_edits import LongEdit
-from quorate.values.pages.page_set import PageSet, Selected
+from quorate.values.pages.page_set import PageSet, Selected, page_key
 from quorate.values.pages.selections import LongSelection, selecting
 
 _KEPT_PER_KEY: Final = 4
@@ -33,11 +35,16 @@ class Selector:
     """Runs one selection at a time for each key, and queues the others."""
 
     def __init__(
-        self, ports: Ports, store: PageStore, fetch: Callable[[PageSet, Sequence[bytes]], Awaitable[Failure | None]]
+        self,
+        ports: Ports,
+        store: PageStore,
+        cold_reads: ColdReads,
+        fetch: Callable[[PageSet, Sequence[bytes]], Awaitable[Failure | None]],
     ) -> None:
         """`fetch` adds missing pages from other nodes to a `PageSet`."""
         self._ports = ports
         self._store = store
+        self._cold_reads = cold_reads
         self._fetch = fetch
         self._waiting: dict[bytes, deque[tuple[LongSelection, _Reply]]] = {}
         """The queue of each storage key. Its first request is running, and the others can usually reuse the result."""
@@ -81,6 +88,8 @@ class Selector:
     async def _select(self, wanted: LongSelection) -> Failure | None:
         store, key, name = self._store, wanted.pages.key, (wanted.top.name, wanted.selection)
         earlier = store.selections(key).get(name)
+        tops = [wanted.top, *[top for pair in store.selections(key).values() for top in pair if top is not None]]
+        await self._cold_reads.rows(Space.DATA, [page_key(key, root) for root in roots_of(tuple(tops))])
         made = earlier if earlier is not None and earlier[0] == wanted.top else await self._made(wanted, earlier)
         if isinstance(made, Failure) and earlier is not None:  # Updating the cached selection failed: start afresh.
             made = await self._made(wanted, None)
@@ -94,7 +103,7 @@ class Selector:
         return None
 
     async def _made(self, wanted: LongSelection, earlier: Selected | None) -> Selected | Failure:
-        top, pages = wanted.top, self._store.of(wanted.pages.key)
+        top, pages = wanted.top, self._store.of(wanted.pages.key, may_wait=True)
         source, result = earlier or (None, None)
         pages.roots = [paged_in(one).root for one in (top, source) if one is not None]
         sources = self._stored_roots(pages.key, [top, source])

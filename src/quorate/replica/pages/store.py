@@ -30,12 +30,13 @@ from quorate.base.limits import (
     PAGES_PUSHED_MAX,
     PAGES_STAGED_MS,
 )
-from quorate.base.ports import Clock
+from quorate.base.ports import Clock, Row, Space
 from quorate.base.steps import Wait
 from quorate.dynamo.versions.record import Record, decode_record
 from quorate.net.messages import PeerMessage
 from quorate.replica.pages.messages import PagesPush
 from quorate.replica.pages.page_logs import PageLogs
+from quorate.storage.cold_reads import ColdReads
 from quorate.storage.commit_queue import CommitQueue
 from quorate.values.collections.merge import SHORT_MERGE_STEPS, Merge, merging, synced
 from quorate.values.pages.layout import is_paged, may_be_paged, roots_of
@@ -81,7 +82,8 @@ def _ignore(*arguments: object) -> None:
 class PageStore:
     """Reads, caches and writes pages, and protects them from garbage collection. Methods raise `StorageError`."""
 
-    def __init__(self, commits: CommitQueue, clock: Clock, count: Callable[[str], None]) -> None:
+    def __init__(self, commits: CommitQueue, cold_reads: ColdReads, clock: Clock, count: Callable[[str], None]) -> None:
+        self._cold_reads = cold_reads
         self._commits = commits
         self._clock = clock
         self._count = count
@@ -121,8 +123,25 @@ class PageStore:
         self._selections: dict[bytes, Selections] = {}
         """For each storage key, the latest filtered copies of its collection (`values.pages.selections`)."""
 
-    def of(self, key: bytes) -> PageSet:
-        return PageSet(key, partial(self._rows, key), self._find_cached, self._on_read)
+    def of(self, key: bytes, may_wait: bool = False) -> PageSet:
+        """With `may_wait`, the caller must pass any `PagesMissing` to `ColdPages.warms` first."""
+        pages = PageSet(key, partial(self._rows, key), self._find_cached, self._on_read)
+        if may_wait and self._cold_reads.is_on:
+            pages.is_cold = partial(self._is_cold, key)
+        return pages
+
+    def _is_cold(self, key: bytes, page: bytes) -> bool:
+        return page not in self._cache and bool(self.cold_rows(key, page))
+
+    def cold_rows(self, key: bytes, page: bytes) -> list[Row]:
+        """The cold rows that `encoded` would read: the page itself, or the one from which a logged page is built."""
+        own = self.logs.by_key.get(key)
+        ids: list[bytes] = []
+        if own is None or page not in own.pages:
+            ids.append(page)
+        elif page not in self._cache:
+            own.built(page, ids.append, self._find_cached)
+        return self._cold_reads.cold([(Space.DATA, page_key(key, one)) for one in ids])
 
     def encoded(self, key: bytes, page: bytes) -> bytes | None:
         """The bytes of a stored or logged page, verified against its id. None if it is absent or damaged."""
@@ -267,8 +286,21 @@ class PageStore:
     def require_short_merge(self, key: bytes, record: Record) -> None:
         """Raise `LongMerge` if merging `record` into this node's would block the event loop."""
         own = self.own_record(key)
-        if own is not None and own != record and (key in self._merging or self._is_long(key, own, record)):
+        if own is None or own == record:
+            return
+        if key in self._merging or self.cold_for_merge(key, own, record) or self._is_long(key, own, record):
             raise LongMerge(self.of(key), roots_of(record.elements), record)
+
+    def cold_for_merge(self, key: bytes, own: Record | None, record: Record) -> list[Row]:
+        """The cold rows at which the first steps of a merge would stop."""
+        try:
+            if self._cold_reads.is_on and own is not None and (is_paged(own) or is_paged(record)):
+                list(islice(merging(self.of(key, True), own, record, self._last_merge(key)), SHORT_MERGE_STEPS + 1))
+        except PagesMissing as missing:
+            return [row for page in missing.ids for row in self.cold_rows(key, page)]
+        except StorageError:
+            return []  # The merge itself reports the failure.
+        return []
 
     def _is_long(self, key: bytes, own: Record, record: Record) -> bool:
         if not is_paged(own) and not is_paged(record):
@@ -283,6 +315,7 @@ class PageStore:
         """Merge `record` with this node's in steps, and keep the result for `synced`. Returns False if that fails."""
         self._merging.add(key)
         try:
+            await self._cold_reads.warmed(partial(self.cold_for_merge, key, self.own_record(key), record))
             own = self.own_record(key)
             if own is not None and self._is_long(key, own, record):
                 self._merges[key] = await self._merged_in_steps(key, own, record, pause)

@@ -38,11 +38,16 @@ def _row(key: bytes, operation: int) -> bytes:
     return ENTRY_ROWS + _NAME.pack(xxh3_64_intdigest(key), operation)
 
 
+def rows_of(key: bytes, operation: int) -> tuple[bytes, bytes]:
+    """The rows that may hold an entry for `operation`."""
+    return _row(key, operation), _row(key, name_of_operation(operation))
+
+
 def entries_in(read: Callable[[bytes], bytes | None], key: bytes, operation: int) -> list[DeduplicationEntry]:
     """The undamaged entries for `operation`, stored under the id or its hash. `read` looks up one META row."""
     found: list[DeduplicationEntry] = []
-    for entry in (operation, name_of_operation(operation)):
-        if document := opened(read(_row(key, entry)) or b""):
+    for row in rows_of(key, operation):
+        if document := opened(read(row) or b""):
             actor, counter, time = _WRITE.unpack(document)
             found.append((operation, actor, counter, time))
     return found

@@ -158,6 +158,9 @@ class PageSet:
         """If true, a `conflicts=none` write of many members raises `NeedsSteps` unless it was precomputed."""
         self.selections: Selections | None = None
         """Filtered trees (`selections`) prepared for this operation. None if it must compute them inline."""
+        self.is_cold: Callable[[bytes], bool] | None = None
+        """If set, a page that must come from a slow disk counts as missing, until it is in `warmed`."""
+        self.warmed: set[bytes] | None = None
 
     def find(self, page: bytes) -> Rows | None:
         made = self.made.get(page)
@@ -165,6 +168,8 @@ class PageSet:
             return made.rows
         if self.roots and page in self.roots:
             self._on_read(self.key, page)
+        if self.is_cold is not None and page not in (self.warmed or ()) and self.is_cold(page):
+            return self.fetched.get(page)
         return (self.fetched.get(page) if self.fetched else None) or self._load(page)
 
     def get(self, page: bytes) -> Rows:

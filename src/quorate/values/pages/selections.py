@@ -137,12 +137,15 @@ def selecting(
     A step that lacks pages yields the error, and is then repeated.
     """
     after, seen = tree.EMPTY, dict(selection.seen or ())
+    is_cold = pages.is_cold
     while True:
         try:
+            pages.is_cold = is_cold
             pairs = _next_rows(pages, top, selection, source, after)
         except PagesMissing as missing:
             yield missing
             continue
+        pages.is_cold = None  # The edit cannot be repeated, so it cannot wait for a page.
         if not pairs:
             break
         old: Named = {}

@@ -36,6 +36,7 @@ from quorate_testing.sim.mixed.operator import ORDER_LIMIT_MS, Operator, Reply, 
 from quorate_testing.sim.observer import Observer
 from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.random_streams import Streams
+from quorate_testing.sim.slow_reads import has_slow_reads
 from quorate_testing.sim.trace import Trace
 
 BUCKET: Final = b"b"
@@ -65,6 +66,7 @@ class BucketSimulation:
             observer=self.observer,
             options=NodeOptions(anti_entropy_interval_ms=3_000, bucket_entries_kept=0),
             layout=Layout(16),
+            slow_reads=has_slow_reads(streams, options),
         )
         stakes = Stakes(History(), dict, [], lambda rng: rng.choice(self.names()))
         self._scene = Scene(self.cluster, stakes, streams, self.trace, options.skipped)

@@ -39,6 +39,7 @@ from quorate_testing.sim.observer import Observer
 from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.pages import has_whole_trees, paging
 from quorate_testing.sim.random_streams import SeededRng, Streams
+from quorate_testing.sim.slow_reads import has_slow_reads
 from quorate_testing.sim.swarm import has_bursts
 from quorate_testing.sim.trace import Trace
 
@@ -125,6 +126,7 @@ class MixedSimulation:
             layout=Layout(16, regions=sizes if regions else (), distances_ms=distances_ms),
             skew_ms=rng.choice((0.0, 0.0, 3.0, 40.0)),
             level=self.options.level,
+            slow_reads=has_slow_reads(self._streams, self.options),
             may_upgrade="fault" in self._features,
         )
 

@@ -18,6 +18,7 @@ from quorate_testing.sim.observer import Observer
 from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.pages import paging
 from quorate_testing.sim.random_streams import Streams
+from quorate_testing.sim.slow_reads import has_slow_reads
 from quorate_testing.sim.swarm import choose
 from quorate_testing.sim.trace import Trace
 from quorate_testing.sim.transactions.bursts import Bursts
@@ -58,6 +59,7 @@ class Phases(ABC, Generic[L]):
             layout=choices.layout,
             table=choices.table,
             level=options.level,
+            slow_reads=has_slow_reads(streams, options),
             may_upgrade=MEMBERSHIP in options.faults,
         )
         self.load = load(cluster, streams, self.trace, options.clients)

@@ -47,7 +47,8 @@ class OrderlyStop(Component):
         ]
         await answers(peers, told, Probe, PATIENCE_MS)
         ends_ms = clock.monotonic_ms() + PATIENCE_MS + peers.patience_ms(told)
-        while (self._load.in_flight or self._has_moves()) and clock.monotonic_ms() < ends_ms:
+        parked = self._storage.cold_reads.requests
+        while (self._load.in_flight or parked or self._has_moves()) and clock.monotonic_ms() < ends_ms:
             await pause(self._ports, LOOK_INTERVAL_MS)
 
     def _on_stopping(self, member: int, message: Stopping, age_ms: float) -> None:

@@ -270,6 +270,8 @@ class ElementOperation(PendingWrite):
 
     def _on_error(self, error: StorageError | CallerError) -> bool:
         """Handle an error from computing the record. Returns True if the remaining requests should try again."""
+        if self._node.storage.cold_pages.warms(error, partial(self.advance, None)):
+            return False
         if isinstance(error, LongSelection):
             select(self._node, error, self._ends_ms, partial(self.advance, self._after_pages))
             return False

@@ -61,7 +61,7 @@ class PendingWrite:
         self._requests = requests
         self._changes: list[tuple[Change, ...]] = [one.request.changes for one in requests]
         self._done = done
-        self._pages = node.storage.pages.of(key)
+        self._pages = node.storage.pages.of(key, may_wait=True)
         self._pages.selections = {}
         self._push: PagesPush | None = None
         self._ends_ms = requests[0].ends_ms

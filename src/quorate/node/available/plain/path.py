@@ -101,7 +101,7 @@ class PlainPath(Path):
         node, bucket, placement, key = self.node, put.bucket, put.placement, put.key
         request, first, record = request_of(put), cast(PlainPut, put).first_round, found[0]
         if first is None and _holds_elements(record) and _is_set_or_del(request):
-            node.put(as_changes(request, node.ports.clock.wall_ms(), put.timeout_ms), put.reply)
+            node.put(as_changes(request, node.ports.clock.wall_ms(), put.timeout_ms), put.reply, 0, True)
             return None
         earlier = repeats.judge(node, placement, key, found, request, put.timeout_ms) if request.operation else None
         if earlier is None and first is None and request.context is not None:

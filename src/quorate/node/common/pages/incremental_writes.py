@@ -69,7 +69,7 @@ def precompute(
         else:
             then(result)
 
-    pages.incremental = None
+    pages.incremental = pages.is_cold = None  # A step cannot be repeated, so it cannot wait for a page.
     run(guarded(), end)
 
 

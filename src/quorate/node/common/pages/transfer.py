@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -24,18 +25,19 @@ from quorate.base.limits import (
     PAGES_REPLY_BYTES_MAX,
     PAGES_TIMEOUT_MS,
 )
+from quorate.base.ports import Space
 from quorate.dynamo.gossip.answers import answer
 from quorate.dynamo.quorum.messages import WriteReply
 from quorate.dynamo.versions.record_types import Record
 from quorate.net.messages import PeerMessage, Status
-from quorate.net.waits import pause, run
+from quorate.net.waits import Wait, pause, run
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.replica.pages.messages import PagesAsk, PagesOffer, PagesReply
 from quorate.replica.pages.selections import Selector
 from quorate.values.collections.members import TOO_MUCH
 from quorate.values.pages.missing import LongMerge, PagesMissing
-from quorate.values.pages.page_set import LEAF, PageSet, children_in, id_of, rows_in
+from quorate.values.pages.page_set import LEAF, PageSet, children_in, id_of, page_key, rows_in
 from quorate.values.pages.selections import LongSelection
 
 log: Final = logging.getLogger(__name__)
@@ -43,6 +45,8 @@ log: Final = logging.getLogger(__name__)
 _GONE: Final = Failure("unavailable", "no replica has sent a part of the collection; it may have changed meanwhile")
 _PATIENT_MISSES: Final = 3
 """Once a read has met missing pages this many times, it also prefetches others, twice as many each time."""
+_PATIENT_DISK_MISSES: Final = 16
+"""The same for cold pages. An ordinary command meets one on each level of each of its trees."""
 _PREFETCHED_DOUBLINGS_MAX: Final = 10
 
 _Fetch = tuple[Sequence[bytes], int, Callable[[bool], None], Record | None]
@@ -64,7 +68,7 @@ class PageTransfer(Component):
         store.defer = self._defer
         store.fetch = self.fetch
         store.supply = self.supply
-        store.select = Selector(node.ports, store, self._read).select
+        store.select = Selector(node.ports, store, node.storage.cold_reads, self._read).select
         node.peers.dispatch.register({PagesOffer: self._on_offer})
         node.peers.dispatch.register({PagesAsk: self._on_ask, PagesReply: node.peers.dispatch.on_reply})
 
@@ -191,6 +195,7 @@ class PageTransfer(Component):
                 if begin:
                     await pause(self._ports, 0)
                 batch = ids[begin : begin + PAGES_ASKED_MAX]
+                await self._storage.cold_reads.rows(Space.DATA, [page_key(key, page) for page in batch])
                 staged.update(dict.fromkeys([page for page in batch if self._store.keeps(key, page)]))
                 while missing := [page for page in batch if page not in staged]:
                     found = {page: encoded for page in missing if (encoded := self._store.cached(page))}
@@ -250,12 +255,23 @@ class PageTransfer(Component):
         else:
             self._store.select(missing, reply)
 
+    async def _are_on_disk(self, pages: PageSet, ids: Sequence[bytes]) -> bool:
+        """Warm the pages `ids`. True if this node stores their tree, so that they were only cold."""
+        try:
+            wanted = [*ids, *_neighbours(pages, ids, _PATIENT_DISK_MISSES)]
+            await Wait[bool](partial(self._storage.cold_pages.warm, pages, wanted))
+            return pages.find(ids[0]) is not None
+        except StorageError:
+            return False
+
     async def _read(self, pages: PageSet, ids: Sequence[bytes]) -> Failure | None:
         pages.misses += 1
+        if pages.is_cold is not None and await self._are_on_disk(pages, ids):
+            return None
         sources, timeout_ms = self._sources(pages.key, 0), self._ports.options.request_timeout_ms
         # Lists that serve as queues are accessed at their ends, so fetch both ends in one round trip.
         ends = len(ids) == 1 and pages.misses <= _PATIENT_MISSES
-        wanted = [*ids, *_neighbours(pages, ids)]
+        wanted = [*ids, *_neighbours(pages, ids, _PATIENT_MISSES)]
         while wanted and pages.fetched_bytes <= 2 * COLLECTION_READ_BYTES_MAX:
             batch = wanted[:PAGES_ASKED_MAX]
             found = await self._download(pages.key, batch, pages.roots, sources, timeout_ms, ends)
@@ -274,11 +290,11 @@ class PageTransfer(Component):
         return Failure("caller", TOO_MUCH) if pages.fetched_bytes > 2 * COLLECTION_READ_BYTES_MAX else _GONE
 
 
-def _neighbours(pages: PageSet, ids: Sequence[bytes]) -> list[bytes]:
+def _neighbours(pages: PageSet, ids: Sequence[bytes], patience: int) -> list[bytes]:
     """Further missing pages to prefetch. A Lua script restarts at each missing page, so single fetches are slow."""
-    if pages.misses <= _PATIENT_MISSES:
+    if pages.misses <= patience:
         return []
-    most = 2 << min(pages.misses - _PATIENT_MISSES, _PREFETCHED_DOUBLINGS_MAX)
+    most = 2 << min(pages.misses - patience, _PREFETCHED_DOUBLINGS_MAX)
     found: list[bytes] = []
     asked, waiting = set(ids), deque(pages.roots)
     while waiting and len(found) < most:

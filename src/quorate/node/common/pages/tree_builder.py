@@ -7,6 +7,7 @@ falls behind is skipped, and fetches the pages when it gets the record.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from quorate.base.errors import StorageError
@@ -54,11 +55,14 @@ class TreeBuilder:
 
     def keep(self, pages: PageSet) -> None:
         selected = [root for _, top in (pages.selections or {}).values() if top for root in roots_of((top,))]
-        try:
-            for root in [*pages.roots, *selected]:
-                self._node.storage.pages.keeps(pages.key, root)
-        except StorageError:
-            return  # The next read will fail with the same error.
+        storage, roots = self._node.storage, [*pages.roots, *selected]
+
+        def keep_roots(_: bool) -> None:
+            with suppress(StorageError):  # The next read will fail with the same error.
+                for root in roots:
+                    storage.pages.keeps(pages.key, root)
+
+        storage.cold_reads.when_warm(lambda: storage.cold_pages.stored(pages.key, roots), keep_roots)
 
 
 class _NewTree:

@@ -60,6 +60,8 @@ _PROGRAMS_MS_MAX: Final = 10.0
 """Once programs have taken this long in one iteration of the event loop, the others wait for the next."""
 _WAITS_MAX: Final = 5
 """How often a program waits for keys to be loaded, or to be released by another transaction."""
+_DISK_WAITS_MAX: Final = 256
+"""How often a job waits for cold keys or pages. They may keep being evicted, so then it reads them itself."""
 
 
 class Job:
@@ -73,6 +75,7 @@ class Job:
         self.pages: PageSet | None = None
         """The pages that were prepared in steps for the first request, a large write."""
         self.precomputations = 0
+        self.disk_waits = 0
         self.is_paused = False
         self.awaits_former_group = False
 
@@ -120,6 +123,9 @@ class Executor:
         self._first_actor: Actor = 0
         self.run_program: RunProgram = lambda program, keys: None
         self._programs_ms = 0.0
+        self._cold_reads = node.storage.cold_reads
+        self._may_wait = False
+        """True if the running job should pause instead of reading the disk."""
 
     def use_new_actors(self) -> None:
         """Stop writing as the actors used so far. A record may lack writes of theirs, whose dots must not repeat."""
@@ -136,6 +142,7 @@ class Executor:
             fail(node, batch, "unavailable", f"too many replicas are read-only: {', '.join(node.peers.names(full))}")
             del requests[:count]
             return True
+        self._may_wait = self._cold_reads.is_on and job.disk_waits < _DISK_WAITS_MAX
         try:
             if not (self._run(leader, job, batch) if commit is None else self._commit(leader, job, commit)):
                 return False
@@ -150,6 +157,8 @@ class Executor:
         except Overloaded as error:
             fail(node, batch, "overloaded", str(error))
         except StorageError as error:
+            if node.storage.cold_pages.warms(error, partial(self._after_disk, job)):
+                return False
             node.storage.pages.restore(error)
             fail(node, batch, "unavailable", f"this node cannot read its copy of the key: {error}")
         del requests[:count]
@@ -195,6 +204,8 @@ class Executor:
         refusal = None
         if not all(may_commit_together(node, self._live_buckets, key) and self._serves(leader, key) for key in keys):
             keys, refusal = keys[:1], NEEDS_INTENTS
+        if self._may_wait and self._awaits_disk(job, keys):
+            return False
         found = {key: latest_record(self._registers, leader.tail, leader, key) for key in keys}
         if unloaded := [key for key, held in found.items() if self._must_load(leader, key, held)]:
             self._load(job, unloaded)
@@ -243,6 +254,8 @@ class Executor:
         assert delivery is not None
         keys.first = first
         reply = self._timed(request, keys)
+        if keys.cold and self._awaits_disk(job, [keys.cold]):
+            return False
         if (keys.unloaded or keys.is_held) and one.waits < _WAITS_MAX:
             one.waits += 1
             if keys.unloaded:
@@ -278,6 +291,9 @@ class Executor:
         keys.is_held = self._lock_table.holds_off(key, 0)
         if keys.first is not None and key == keys.first.key:
             return None if keys.is_held else keys.first
+        if self._may_wait and self._cold_reads.cold_for([key], True):
+            keys.cold = key
+            return None
         held = latest_record(self._registers, leader.tail, leader, key)
         pending = pending_of(held.register)
         keys.is_held |= pending is not None and pending.intent is not None
@@ -311,6 +327,17 @@ class Executor:
         leader.hold(reply, synced, origin)
 
     # --- records ---
+
+    def _awaits_disk(self, job: Job, keys: list[bytes]) -> bool:
+        """Pause the job if any of `keys` is cold. The job's own key was warmed when its requests arrived."""
+        if not self._cold_reads.cold_for(keys, True):
+            return False
+        self._cold_reads.records(keys, True).start(partial(self._after_disk, job))
+        return True
+
+    def _after_disk(self, job: Job, _: bool) -> None:
+        job.disk_waits += 1
+        self._node.ports.scheduler.call_soon(partial(self._resume, job))
 
     def _must_load(self, leader: Leader, key: bytes, held: Held) -> bool:
         """True unless `held` is known to be the key's latest record.
@@ -362,7 +389,7 @@ class Executor:
         if pages is not None and pages.incremental is not None:
             events.minted = pages.incremental.minted
         elif (base is not None and base.elements) or any(map(_may_have_elements, requests)):
-            pages = storage.pages.of(key)
+            pages = storage.pages.of(key, self._may_wait)
         ttl_ms, fanout = node.view.bucket_of(key).ttl_ms, node.ports.options.page_fanout
         value = RegisterValue(events.next, clock or node.ports.clock, key, base, ttl_ms, pages, fanout)
         return KeyWrite(key, held, base, value, events)

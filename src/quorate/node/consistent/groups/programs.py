@@ -53,6 +53,8 @@ class GroupKeys:
         self.is_declined = False
         self.unloaded: list[bytes] = []
         """The storage keys whose records may be outdated here (`loads`). The run goes on, to find all of them."""
+        self.cold = b""
+        """The storage key at which the run was declined because it must come from a slow disk, or empty."""
         self.is_held = False
         """True if the run was declined because another transaction holds a key."""
 

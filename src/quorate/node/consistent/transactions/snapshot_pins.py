@@ -35,6 +35,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.messages import SnapshotRead, SnapshotReply, SnapshotRows, SnapshotStep
 from quorate.replica.pages.page_logs import LoggedPin
+from quorate.storage.scans import Slice
 
 _REST_OWED_MS_MAX: Final = 400
 """A member accepts a new pause while it owes at most this much rest, so that simultaneous exports can all begin."""
@@ -98,7 +99,7 @@ class SnapshotPins:
         if share is not None:
             share.used_ms = self._ports.clock.monotonic_ms()
         if isinstance(message, SnapshotRead):
-            return _read(None if share is None else share.pin, message)
+            return _read(None if share is None else share.pin, message, Slice(self._ports.engine))
         if share is not None:
             if message.stage == PIN and not await self._node.storage.tails.applied(share.bucket):
                 return SnapshotReply(message.id, Status.NOT_READY)
@@ -194,7 +195,7 @@ class SnapshotPins:
             share.pin = None
 
 
-def _read(pin: Pin | None, message: SnapshotRead) -> SnapshotRows:
+def _read(pin: Pin | None, message: SnapshotRead, time: Slice) -> SnapshotRows:
     if pin is None:
         return SnapshotRows(message.id, Status.ABSENT)
     rows: list[tuple[bytes, bytes]] = []
@@ -204,7 +205,7 @@ def _read(pin: Pin | None, message: SnapshotRead) -> SnapshotRows:
             for row in pin.scan(start, end):
                 rows.append(row)
                 size_bytes += len(row[0]) + len(row[1])
-                if len(rows) == SNAPSHOT_ROWS_MAX or size_bytes >= SNAPSHOT_BYTES_MAX:
+                if len(rows) == SNAPSHOT_ROWS_MAX or size_bytes >= SNAPSHOT_BYTES_MAX or time.ends_before_row():
                     return SnapshotRows(message.id, Status.OK, rows, True)
     except StorageError:
         return SnapshotRows(message.id, Status.DAMAGED)

@@ -19,7 +19,7 @@ from quorate.values.registers.register_types import NO_BALLOT
 
 
 def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetResult | None:
-    """Read the local copy of a key. Return None if the copy is large, unusable or likely to be stale.
+    """Read the local copy of a key. Return None if the copy is large, cold, unusable or likely to be stale.
 
     `name` is (bucket, key), and the bucket's name includes its epoch (`metadata.bucket_epochs`).
     """
@@ -30,6 +30,8 @@ def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetR
         return None
     key = storage_key(partition, *name)
     if key in registers.syncing or registers.abstains(key):
+        return None
+    if node.storage.cold_reads.is_on and node.storage.cold_reads.would_park(key, False):
         return None
     try:
         held = groups.latest(placement, key)

@@ -52,6 +52,8 @@ from quorate.node.queries.indexes.feed_list import Feed
 from quorate.replica.storage import NodeStorage
 from quorate.storage.documents import opened, sealed
 from quorate.storage.envelope import unpack
+from quorate.storage.scans import Slice
+from quorate.values.elements.elements import HASH
 from quorate.values.indexes.declarations import Index
 from quorate.values.indexes.terms import possible_terms
 from quorate.values.plain.results import got
@@ -87,7 +89,14 @@ class IndexEntries:
         self.on_work: Callable[[], None] = lambda: None
         """Called when there may be records to index, or rows to remove."""
         self.removals = Removals(ports.clock)
+        storage.cold_reads.write_rows.append(
+            lambda key: [(Space.META, one.row_of(key)) for one in self._builds_of(key)]
+        )
+        storage.cold_pages.indexed_names = lambda key: [HASH + one.index.field.encode() for one in self._builds_of(key)]
         self._load()
+
+    def _builds_of(self, key: bytes) -> Sequence[Build]:
+        return self._of_bucket.get(bucket_name(key[3 : 3 + key[2]]), ())
 
     def _load(self) -> None:
         declared = {state_key(index.id): (bucket, index) for bucket, index in self._each_declared()}
@@ -218,6 +227,8 @@ class IndexEntries:
         expired, size_bytes = set[bytes](), 0
         for name in dict.fromkeys([name for _, name in entries]):
             key = storage_key(slot_of_name(canonical_name(bucket, name)) * partitions // SLOTS, bucket, name)
+            if self._storage.cold_reads.cold_for([key], True):
+                continue  # The query reads the key, so a later one finds it warm.
             body = self._body(key, self._engine.get(Space.DATA, key))
             record = None if body is None or pending_in(body) is not None else self._record(body)
             if record is not None and not got(record, 0, now_ms).found:
@@ -252,7 +263,7 @@ class IndexEntries:
         prefix = build.entries_prefix(bucket)
         begin, end = prefix + span.begin, prefix + span.end if span.end else prefix_end(prefix)
         entries: list[Entry] = []
-        place, size_bytes = b"", 0
+        place, size_bytes, time = b"", 0, Slice(self._engine)
         rows = self._engine.scan(Space.META, begin, end, span.reverse) if begin < end else iter(())
         if removed_ms:
             # Add only the first removed entry of each key. One entry is enough to make the query read that key.
@@ -260,7 +271,8 @@ class IndexEntries:
             first = {row[len(prefix) + _ENTRY.unpack(value)[1] :]: (row, value) for row, value in removed}
             rows = merge(rows, sorted(first.values(), reverse=span.reverse), reverse=span.reverse)
         for count, (row, value) in enumerate(rows):
-            if len(entries) >= limit or count >= LOOKED_AT_MAX or size_bytes >= LOOKED_AT_BYTES_MAX:
+            is_long = count >= LOOKED_AT_MAX or size_bytes >= LOOKED_AT_BYTES_MAX or time.ends_before_row()
+            if len(entries) >= limit or is_long:
                 return entries, place
             place = row[len(prefix) :]
             size_bytes += len(place)

@@ -28,6 +28,7 @@ from quorate.dynamo.versions.record import Record, encode_record
 from quorate.interface.feeds import FeedEntry, FeedList, Position
 from quorate.node.queries.indexes.builds import Build, new_number
 from quorate.storage.documents import load_whole, sealed
+from quorate.storage.scans import Slice
 from quorate.values.indexes.declarations import Index
 from quorate.values.plain.results import got
 
@@ -127,11 +128,11 @@ class Feed(Build):
         start = min(after.number, self._last if after.run == self._run else self._ends.get(after.run, 0))
         prefix = self.entries_prefix(bucket)
         entries: list[FeedEntry] = []
-        size_bytes = 0
+        size_bytes, time = 0, Slice(self._ports.engine)
         for _, raw in (
             self._ports.engine.scan(Space.META, prefix + _bytes(start + 1), prefix_end(prefix)) if limit else ()
         ):
-            if len(entries) >= limit or size_bytes >= LISTED_BYTES_MAX:
+            if len(entries) >= limit or size_bytes >= LISTED_BYTES_MAX or time.ends_before_row():
                 return FeedList(entries, Position(self._run, entries[-1].number), True)
             size_bytes += len(raw)
             try:

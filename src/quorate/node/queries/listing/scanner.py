@@ -36,6 +36,7 @@ from quorate.node.queries.listing.messages import (
 from quorate.replica.bucket_ranges import live_records
 from quorate.replica.retries.deduplication import attempts_in_doubt
 from quorate.storage.envelope import unpack
+from quorate.storage.scans import Slice
 from quorate.values.expiry.key_epochs import lives
 from quorate.values.registers.registers import is_being_written
 from quorate.values.versions.algebra import resolve_last_write_wins
@@ -96,8 +97,9 @@ class Scanner:
         now_ms = message.now_ms or self._node.ports.clock.wall_ms()
         found: list[ScannedPartition] = []
         budget = _ScanBudget(message.limit)
+        time = Slice(self._node.ports.engine)
         for position in message.positions:
-            if budget.spent():
+            if budget.spent() or (found and time.is_over()):
                 break
             found.append(self._scan_partition(message, position, budget, now_ms))
         return found
@@ -117,8 +119,9 @@ class Scanner:
         engine = self._node.ports.engine
         scan = partial(live_records, engine, view.bucket_epochs) if mixed else partial(engine.scan, Space.DATA)
         crossing = Crossing(self._dead, begin, end, message.reverse, message.horizon_ms)
+        time = Slice(engine)
         for stored_key, stored in crossing.records(scan):
-            if budget.spent():
+            if budget.spent() or (time.ends_before_row() and (keys or dead is not None)):
                 return ScannedPartition(partition, keys if dead is None else [*keys, dead], False, crossing.digest)
             budget.records -= 1
             budget.size_bytes -= len(stored)

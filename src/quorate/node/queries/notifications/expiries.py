@@ -72,6 +72,7 @@ class Expiries:
         """The rows of other runs have been deleted up to here."""
         self._scan_task = node.ports.tasks.add("expiry-scan", self._scan)
         self._fire_task = node.ports.tasks.add("expiry-events", self._fire_due)
+        node.storage.cold_reads.write_rows.append(lambda key: [(Space.DATA, key)] if self._run else [])
 
     def switch(self, on: bool) -> None:
         if on == bool(self._run):
@@ -107,6 +108,7 @@ class Expiries:
         """Update the rows in the batch that stores these records. A row that is due stays: its key has expired."""
         now_ms = self._ports.clock.wall_ms()
         since_ms = max(self._since_ms, now_ms - _LATE_MS)
+        written = {key: one for key, one in written.items() if is_storage_key(key, self._node.view.ring.partitions)}
         try:
             before = self._ports.engine.get_many(Space.DATA, list(written))
         except StorageError:

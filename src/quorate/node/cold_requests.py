@@ -1,0 +1,227 @@
+"""Holds back clients' requests and peers' messages until the rows that they will read are in memory.
+
+It runs before the router and before every handler, and only while the disk is slow (`storage.cold_reads`). To the
+protocols, the wait looks like a slow network. Requests and messages for one key keep their order, and others pass them.
+
+Some needs show only while a request runs: the pages of a large collection, and the further keys of a transaction. The
+request then waits for them and runs again (`replica.pages.cold_pages`, `node.consistent.groups.executor`).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import PeerError, StorageError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import bucket_name, is_storage_key, storage_key
+from quorate.base.ports import Row, Space
+from quorate.dynamo.quorum.messages import (
+    ForwardGet,
+    HintedRead,
+    HintedWrite,
+    Read,
+    ReadReply,
+    Write,
+    WriteReply,
+)
+from quorate.dynamo.requests import GetRequest
+from quorate.dynamo.store.hint import hint_key
+from quorate.dynamo.versions.record import record_of_peer
+from quorate.interface.store import ExpiryRequest
+from quorate.net.messages import Status
+from quorate.node.available.expiry.messages import ForwardExpiry
+from quorate.node.available.leases.messages import LeaseAsk, LeaseEnd
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.messages import FarWrite
+from quorate.replica.pages.messages import PagesAsk, PagesOffer, PagesPush
+from quorate.replica.registers.messages import Accept, GroupMessage, Promise
+from quorate.replica.retries.deduplication_store import rows_of
+from quorate.replica.retries.messages import DeduplicationAsk
+from quorate.storage.cold_reads import Find
+from quorate.values.crdt.messages import PartialWrite
+from quorate.values.pages.layout import may_be_paged, roots_in
+from quorate.values.requests import AGE_MAX_MS, ForwardPut, PutRequest
+
+log: Final = logging.getLogger(__name__)
+
+DISK_IS_BUSY: Final = Failure("overloaded", "too many requests wait for this node's disk", [], 100)
+_FORWARDS: Final = frozenset({ForwardGet, ForwardPut, ForwardExpiry})
+_READS: Final = frozenset({Read, HintedRead})
+_WRITES: Final = frozenset({Write, PartialWrite, HintedWrite, FarWrite})
+
+_Request = GetRequest | PutRequest | ExpiryRequest
+_Needs = tuple[Sequence[object], Find]
+"""The lanes in which a message keeps its order, and the function that finds its cold rows."""
+
+
+class ColdRequests(Component):
+    def __init__(self, node: NodeContext) -> None:
+        super().__init__(node)
+        self._place = node.place
+        self._cold = cold = node.storage.cold_reads
+        self._pages = node.storage.cold_pages
+        self._resumed: object = None
+        """The request or message whose wait has just ended. It passes, although later ones wait in its lanes."""
+        self._disconnections: dict[int, int] = {}
+        self.refuse_forward: Callable[[int, Any, Failure], None] = lambda member, message, failure: None
+        cold.on_switch = self._on_switch
+        self._on_switch()
+
+    def _on_switch(self) -> None:
+        self._peers.dispatch.parks = self._parks_message if self._cold.is_on else None
+
+    def on_disconnected(self, member: int) -> None:
+        """Drop the waiting messages from `member`, as if they had been lost with the connection."""
+        self._disconnections[member] = self._disconnections.get(member, 0) + 1
+
+    # --- Clients' requests ---
+
+    def parks(self, request: _Request, reply: Callable[[Any], None], serve: Callable[[Any, Any], None]) -> bool:
+        """Return False if `request` can run now. Otherwise call `serve(request, reply)` later, or refuse it."""
+        if request is self._resumed:
+            self._resumed = None
+            return False
+        came_ms = self._ports.clock.monotonic_ms()
+
+        def resume(may_run: bool) -> None:
+            waited_ms = int(self._ports.clock.monotonic_ms() - came_ms)
+            if may_run and not 0 < request.timeout_ms <= waited_ms:
+                self._resumed = _aged(request, waited_ms)
+                serve(self._resumed, reply)
+            else:
+                reply((self._load.get_failed if type(request) is GetRequest else self._load.put_failed)(DISK_IS_BUSY))
+
+        return self._cold.parks(*self._needs_of_request(request), resume, len(getattr(request, "value", b"")))
+
+    def _needs_of_request(self, request: _Request) -> _Needs:
+        view, name = self._view, request.bucket
+        if view.has_bucket_epochs and name == bucket_name(name):
+            name = view.bucket_epochs.live(name)
+        partition, placement = self._place(view.bucket(name), name, request.key)
+        key, writes = storage_key(partition, name, request.key), type(request) is not GetRequest
+        names = [change.name for change in getattr(request, "changes", ())]
+
+        def find() -> list[Row]:
+            rows = self._cold.cold_for([key], writes) if placement.coordinates else []
+            if names and placement.coordinates and not rows:
+                rows = self._pages.on_paths(key, names)
+            if (writes or not placement.coordinates) and not all(map(self._peers.usable, placement.all_replicas)):
+                rows += self._cold_hints(key, placement.all_replicas)
+            return rows
+
+        return [key], find
+
+    def _cold_hints(self, key: bytes, replicas: Sequence[int]) -> list[Row]:
+        return self._cold.cold([(Space.HINTS, hint_key(replica, key)) for replica in replicas])
+
+    # --- Peers' messages ---
+
+    def _parks_message(self, member: int, message: Any, age_ms: float) -> bool:
+        needs = None if message is self._resumed else self._needs_of_message(member, message)
+        self._resumed = None
+        if needs is None:
+            return False
+        sent_ms = self._ports.clock.monotonic_ms() - age_ms
+        resume = partial(self._resume_message, member, message, sent_ms, self._disconnections.get(member))
+        return self._cold.parks(
+            *needs, resume, len(getattr(message, "body", b"")) if message.is_light else message.weigh()
+        )
+
+    def _resume_message(
+        self, member: int, message: Any, sent_ms: float, disconnections: int | None, may_run: bool
+    ) -> None:
+        if self._disconnections.get(member) != disconnections:
+            return
+        if not may_run:
+            self._refuse(member, message)
+            return
+        self._resumed = message
+        try:
+            self._peers.dispatch.deliver(member, message, self._ports.clock.monotonic_ms() - sent_ms)
+        except PeerError as error:
+            log.warning("a message of member %d was dropped: %s", member, error)
+
+    def _refuse(self, member: int, message: Any) -> None:
+        """Report the overload to a coordinator. Other messages are dropped, and their senders repeat them."""
+        kind, send = type(message), self._ports.transport.send
+        if kind in _FORWARDS:
+            self.refuse_forward(member, message, DISK_IS_BUSY)
+        elif kind in _READS:
+            send(member, ReadReply(message.id, Status.OVERLOADED))
+        elif kind in _WRITES and message.id:
+            send(member, WriteReply(message.id, Status.OVERLOADED))
+
+    def _needs_of_message(self, member: int, message: Any) -> _Needs | None:
+        kind = type(message)
+        if kind in _FORWARDS:
+            return self._needs_of_request(message.request)
+        if issubclass(kind, GroupMessage):
+            return self._needs_of_group(member, message)
+        if kind is LeaseEnd:  # It must not pass the request for its lease.
+            return [(member, message.number)], list
+        has_key = message.checks_key or kind in _READS or kind in _WRITES
+        if not has_key or not is_storage_key(message.key, self._view.ring.partitions):
+            return None
+        lanes = [message.key, (member, message.id)] if kind is LeaseAsk else [message.key]
+        return lanes, partial(self._cold_for_message, message)
+
+    def _cold_for_message(self, message: Any) -> list[Row]:
+        kind, key = type(message), message.key
+        if kind is PagesPush:
+            return self._pages.stored(key, message.sources)
+        if kind is PagesOffer:
+            return self._pages.stored(key, message.roots)
+        if kind is PagesAsk:
+            return self._pages.stored(key, message.roots) + self._pages.asked(key, message.pages, message.ends)
+        if kind is DeduplicationAsk:
+            return self._cold.cold([(Space.META, row) for one in message.operations for row in rows_of(key, one)])
+        roots = self._pages.stored(key, roots_in(getattr(message, "body", b"")))
+        if kind in (HintedRead, HintedWrite):
+            rows = roots + self._cold_hints(key, self._view.placement_of(key).all_replicas)
+            return rows or (
+                self._cold_for_paged_hint(message) if kind is HintedWrite and may_be_paged(message.body) else []
+            )
+        return roots + self._cold.cold_for([key], kind in _WRITES)
+
+    def _cold_for_paged_hint(self, message: HintedWrite) -> list[Row]:
+        key, storage = message.key, self._storage
+        rows = self._cold.cold_for([key], False)
+        with suppress(StorageError, PeerError):  # The handler reports the failure.
+            held = storage.hints.held([message.replica], key)[0]
+            rows += storage.pages.cold_for_merge(key, held, record_of_peer(message.body))
+        return rows
+
+    def _needs_of_group(self, member: int, message: GroupMessage) -> _Needs:
+        """A voter reads a key only to apply its entry. The read starts when the entry arrives, and is usually over by
+        the time that a later message applies it."""
+        entries = message.entries if isinstance(message, Accept | Promise) else []
+        records = [pair for entry in entries for pair in entry.records.items()]
+        self._cold.records([key for key, _ in records], writes=True).start(lambda _: None)
+        paged = [(key, roots_in(body)) for key, body in records if may_be_paged(body)]
+
+        def find() -> list[Row]:
+            rows = [row for key, roots in paged for row in self._pages.stored(key, roots)]
+            if isinstance(message, Accept):
+                last = message.stable if message.applies else message.floor.step
+                tail = self._storage.tails.tails.get(message.voters)
+                unapplied = entries if tail is None else tail.after(tail.applied) + entries
+                rows += self._cold.cold_for(
+                    [key for one in unapplied if one.ballot.step <= last for key in one.records], True
+                )
+            return rows
+
+        return [(member, message.voters), *[key for key, _ in paged]], find
+
+
+def _aged(request: _Request, waited_ms: int) -> _Request:
+    """Deduct the wait from a request's own time limit, and add it to the age of a retry."""
+    if isinstance(request, PutRequest) and request.age_ms >= 0:
+        request = replace(request, age_ms=min(request.age_ms + waited_ms, 2 * AGE_MAX_MS))
+    return replace(request, timeout_ms=request.timeout_ms - waited_ms) if request.timeout_ms else request

@@ -1,0 +1,85 @@
+"""Reads the pages of large collections from a slow disk in the background (`storage.cold_reads`).
+
+An operation learns which page it needs only from the page above. So a cold page counts as missing: the operation raises
+`PagesMissing`, waits in `warms`, and runs again. If the members' names are known, their pages are read beforehand.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from quorate.base.errors import StorageError
+from quorate.base.ports import Row, Space
+from quorate.dynamo.store.records import RecordStore
+from quorate.replica.pages.store import PageStore
+from quorate.storage.cold_reads import ColdReads
+from quorate.values.pages.layout import roots_in
+from quorate.values.pages.missing import PagesMissing
+from quorate.values.pages.page_set import LEAF, PageSet, Rows, page_key
+from quorate.values.pages.tree import find_all
+
+_NAMES_MAX: Final = 1_024
+"""A write's pages are read beforehand for this many of its members."""
+
+
+class ColdPages:
+    """Finds the cold rows of operations on pages, and waits for them."""
+
+    def __init__(self, cold_reads: ColdReads, store: PageStore, records: RecordStore) -> None:
+        self._cold = cold_reads
+        self._store = store
+        self._records = records
+        self.indexed_names: Callable[[bytes], list[bytes]] = lambda key: []
+        """A hook that returns the members of a storage key that every write reads, to update indexes."""
+        cold_reads.referenced_rows = lambda key: self.on_paths(key, self.indexed_names(key))
+
+    def warms(self, error: Exception, resume: Callable[[bool], None]) -> bool:
+        """If cold pages may have caused `error`, read them, call `resume`, and return True."""
+        if type(error) is not PagesMissing or error.pages.is_cold is None:
+            return False
+        if (error.pages.warmed or set()).issuperset(error.ids):
+            return False
+        self.warm(error.pages, error.ids, resume)
+        return True
+
+    def warm(self, pages: PageSet, ids: Sequence[bytes], resume: Callable[[bool], None]) -> None:
+        pages.warmed = pages.warmed or set()
+        pages.warmed.update(ids)
+        self._cold.when_warm(partial(self.asked, pages.key, ids, False), resume)
+
+    def stored(self, key: bytes, roots: Iterable[bytes]) -> list[Row]:
+        """The cold rows that show whether these trees are stored."""
+        return self._cold.cold(
+            [(Space.DATA, page_key(key, one)) for one in roots if not self._store.logs.has(key, one)]
+        )
+
+    def asked(self, key: bytes, ids: Sequence[bytes], with_ends: bool) -> list[Row]:
+        """The cold rows of the pages `ids`, and if `with_ends` of the first and last ones on each level below."""
+        cold: list[Row] = []
+        for page in ids:
+            cold += (own := self._store.cold_rows(key, page))
+            if with_ends and not own and (rows := self._children(key, page)):
+                cold += self.asked(key, [rows[0][1], rows[-1][1]], True)
+        return cold
+
+    def on_paths(self, key: bytes, names: Sequence[bytes]) -> list[Row]:
+        """The next cold rows that a write of the members `names` needs. The key's record must be warm."""
+        cold: list[Row] = []
+        with suppress(StorageError):  # The write itself reports the failure.
+            stored = self._records.read(key, remember=False)
+            roots = [] if stored is None else roots_in(stored[2])
+            cold += self.stored(key, roots)
+            for root in roots if names else ():
+                try:
+                    find_all(self._store.of(key, may_wait=True), root, names[:_NAMES_MAX])
+                except PagesMissing as missing:
+                    cold += self.asked(key, missing.ids, False)
+        return cold
+
+    def _children(self, key: bytes, page: bytes) -> Rows | None:
+        with suppress(StorageError):  # The operation itself reports the failure.
+            return None if page[0] == LEAF else self._store.of(key).find(page)
+        return None

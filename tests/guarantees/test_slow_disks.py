@@ -1,0 +1,216 @@
+"""No request makes the event loop wait for a slow disk, on any node."""
+
+from __future__ import annotations
+
+import re
+import traceback
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+
+from quorate.base.limits import COLD_REQUESTS_MAX, COLD_WAIT_MS_MAX
+from quorate.base.options import NodeOptions
+from quorate.dynamo.requests import GetRequest
+from tests.unit.cluster_client import session_of
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.redis_cluster import RedisCluster, send
+from tests.unit.resp_session import command
+from tests.unit.table_cluster import TABLE, TableCluster, index, item, values
+
+READ_MS = 5
+BUCKETS = ["conflicts=siblings", "conflicts=lww", "conflicts=none"]
+
+
+def members(pattern):
+    return " ".join(pattern.replace("#", str(number)) for number in range(40))
+
+
+# For each family: the command that fills a key, and the commands to run. A, B and C stand for keys. C begins absent.
+FAMILIES = {
+    "strings": (
+        "SET A hello",
+        "GET A, SET A x, APPEND A y, GETSET A z, SETRANGE A 1 q, MGET A B C, GETDEL A, MSET A 1 B 2",
+    ),
+    "counters": ("INCR A", "INCRBY A 2, GET A, INCRBYFLOAT B 0.5, DECR C, GETSET A 0"),
+    "keys": ("SET A x", "EXISTS A C, EXPIRE A 900, PERSIST A, TYPE A, COPY A C, RENAME A B, DEL B C"),
+    "hyperloglogs": ("PFADD A " + members("m#"), "PFADD A x, PFCOUNT A B, PFMERGE C A B"),
+    "hashes": (
+        "HSET A " + members("f# #"),
+        "HGET A f7, HSET A f1 1 f30 2, HINCRBY A f9 1, HDEL A f20, HMGET A f2 f33, HGETALL A, HLEN A, EXPIRE A 900, "
+        "COPY A C, RENAME A B, SET B x, DEL C",
+    ),
+    "sets": ("SADD A " + members("m#"), "SISMEMBER A m3, SADD A x, SREM A m9, SMOVE A B x, SINTERSTORE C A B, SCARD C"),
+    "sorted sets": (
+        "ZADD A " + members("# m#"),
+        "ZSCORE A m3, ZADD A 35 m2, ZINCRBY A 9 m8, ZRANK A m20, ZRANGE A 5 25, ZPOPMIN A, "
+        "ZREMRANGEBYSCORE A 10 15, ZUNIONSTORE C 2 A B",
+    ),
+    "geo": ("GEOADD A " + members("# # m#"), "GEODIST A m1 m30, GEOSEARCH A FROMMEMBER m9 BYRADIUS 400 km ASC"),
+    "native": ("SET A x", "KV.DEL C, KV.PUT A y, KV.GET A, KV.DEL B"),
+}
+WITH_CONSENSUS = {
+    "bitmaps": ("SETBIT A 9 1", "SETBIT A 3 1, BITCOUNT A, BITOP OR C A B"),
+    "lists": (
+        "RPUSH A " + members("#"),
+        "LPUSH A 7, RPOP A, BLPOP A 1, LINDEX A 20, LSET A 11 3, LREM A 1 25, LMOVE A B LEFT RIGHT, LTRIM A 5 30, "
+        "LRANGE A 0 -1, SORT B",
+    ),
+    "conditions": ("SET A x", "SETNX A y, SET C y NX, SET B z XX GET, MSETNX A 1 B 2"),
+    "streams": (
+        "; ".join(f"XADD A {number}-1 f v" for number in range(1, 30)),
+        "XADD A 50-1 f v, XRANGE A 9 20, XGROUP CREATE A g 0, XREADGROUP GROUP g c COUNT 3 STREAMS A >, XACK A g 2-1, "
+        "XTRIM A MAXLEN 9",
+    ),
+    "transactions": (
+        "HSET A " + members("f# #"),
+        "MULTI; HINCRBY A f3 1; HGET B f30; INCR C; EXEC, WATCH A B; MULTI; HDEL A f9; HSET B f8 x; EXEC, "
+        "EVAL return(redis.call('HSET',KEYS[2],'f1',redis.call('HGET',KEYS[1],'f22'))) 2 A B, HGETALL B",
+    ),
+}
+CASES = [(family, bucket) for family in FAMILIES for bucket in BUCKETS] + [(one, BUCKETS[2]) for one in WITH_CONSENSUS]
+
+
+class PagedCluster(RedisCluster):
+    """Four nodes, on which a collection of 40 members has several levels of pages."""
+
+    def __init__(self, bucket):
+        MembershipCluster.__init__(self, 4, options=NodeOptions(page_fanout=4))
+        self.world.run(3_000)
+        assert not isinstance(self.call(1, f"KV.BUCKET b {bucket}"), Exception)
+        self.world.run(1_000)
+
+
+def empty_caches(cluster, blocked, read_ms=READ_MS):
+    """Make every row cold. `blocked` gets the callers of each get that then waits for the disk on the event loop."""
+
+    def note(row):
+        frames = [one for one in traceback.extract_stack() if "quorate" in Path(one.filename).parts[-6:]]
+        blocked.add(" ".join(f"{Path(one.filename).stem}.{one.name}" for one in frames))
+
+    cluster.world.run(50)
+    cluster.run_until(lambda: not any(tail.recent for one in cluster.nodes.values() for tail in one.storage.tails.busy))
+    for number, node in cluster.nodes.items():
+        node.storage.cache.clear()
+        for page in list(node.storage.pages._cache):
+            node.storage.pages._forget(page)
+        cluster.engines[number].reads.set_latency(read_ms)
+        cluster.engines[number].reads.on_blocked = note
+
+
+def cold_reads(cluster):
+    return sum(node.ports.counters.get("cold_reads", 0) for node in cluster.nodes.values())
+
+
+def run_family(cluster, family, read_ms, blocked, nodes=(1, 2, 3, 4)):
+    """Run each command through each node. Half of the nodes use keys that share their replicas."""
+    fill, commands = (FAMILIES | WITH_CONSENSUS)[family]
+    replies = []
+    for node in nodes:
+        prefix = f"b:{{{node}}}" if node % 2 else f"b:{node}"
+        for line in [fill, fill.replace(" A ", " B "), *commands.split(", ")]:
+            empty_caches(cluster, blocked, read_ms)
+            reply = cluster.call(node, re.sub(r"\b(?=[ABC]\b)", prefix, line))
+            assert not isinstance(reply, Exception), line
+            replies.append((line, None if line.startswith("KV.") else reply))  # A context contains the time.
+    return replies
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(("family", "bucket"), CASES)
+def test_cold_commands_block_no_node_and_reply_as_usual(family, bucket):
+    cluster, blocked = PagedCluster(bucket), set()
+    assert run_family(cluster, family, READ_MS, blocked) == run_family(PagedCluster(bucket), family, 0, set())
+    assert not blocked, "\n".join(blocked)
+    assert cold_reads(cluster)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("bucket", BUCKETS)
+@pytest.mark.parametrize(
+    "setup", ["KV.INDEX CREATE b by_f5 f5", "KV.FEED ON b", "CONFIG SET notify-keyspace-events KEA"]
+)
+def test_derived_rows_are_updated_without_blocking(setup, bucket):
+    cluster, blocked = PagedCluster(bucket), set()
+    assert not isinstance(reply := cluster.call(1, setup), Exception), reply
+    send(cluster, 1, "PSUBSCRIBE *")
+    cluster.world.run(2_000)
+    run_family(cluster, "hashes", READ_MS, blocked, nodes=(2,))
+    assert not blocked, "\n".join(blocked)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("bucket", BUCKETS)
+@pytest.mark.parametrize("family", ["strings", "counters", "sets"])
+def test_requests_do_not_block_while_a_replica_is_away(family, bucket):
+    cluster, blocked = PagedCluster(bucket), set()
+    cluster.part(4)
+    cluster.world.run(3_000)
+    run_family(cluster, family, READ_MS, blocked, nodes=(1, 2, 3))
+    empty_caches(cluster, blocked)
+    cluster.heal()
+    cluster.run_until(lambda: not any(node.storage.hints.by_replica for node in cluster.nodes.values()))
+    assert not blocked, "\n".join(blocked)
+
+
+@pytest.mark.extended
+def test_cold_items_of_a_table_block_no_node():
+    cluster, blocked = TableCluster(4), set()
+    stream = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
+    cluster.create({"pk": "S", "g": "S"}, GlobalSecondaryIndexes=[index("by_g", "g")], StreamSpecification=stream)
+    cluster.world.run(2_000)
+    keys = [{"TableName": TABLE, "Key": item(pk=name)} for name in "abc"]
+    add = {"UpdateExpression": "ADD n :n", **values(n=1)}
+    requests = [
+        *[("PutItem", {"Item": item(pk=name, g="x")}) for name in "abc"],
+        ("GetItem", keys[0]),
+        ("UpdateItem", keys[0] | add),
+        ("BatchGetItem", {"RequestItems": {TABLE: {"Keys": [one["Key"] for one in keys]}}}),
+        ("TransactWriteItems", {"TransactItems": [{"Update": one | add} for one in keys]}),
+        ("TransactGetItems", {"TransactItems": [{"Get": one} for one in keys]}),
+        ("Query", {"IndexName": "by_g", "KeyConditionExpression": "g = :g", **values(g="x")}),
+        ("Scan", {}),
+        ("DeleteItem", keys[1]),
+    ]
+    for node in cluster.nodes:
+        for operation, request in requests:
+            empty_caches(cluster, blocked)
+            assert cluster.ask(operation, node, **request).get("Count", 3) == 3
+    assert not blocked, "\n".join(blocked)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("named", [{}, {"IndexName": "by_g"}], ids=["table", "index"])
+def test_a_long_scan_waits_for_few_reads_at_a_time(named):
+    cluster = TableCluster()
+    cluster.create({"pk": "S", "sk": "N", "g": "S"}, GlobalSecondaryIndexes=[index("by_g", "g")])
+    for number in range(100):
+        cluster.ask("PutItem", Item=item(pk="a", sk=number, g="x"))
+    empty_caches(cluster, set())
+    replies, waited_ms = cluster.send("Scan", {"TableName": TABLE, **named}), [0]
+    cluster.until(lambda: waited_ms.append(cluster.engines[1].reads.waited_ms) or replies)
+    assert replies[0].document["Count"] == 100
+    assert 0 < max(after - before for before, after in pairwise(waited_ms)) <= 3 * READ_MS
+
+
+@pytest.mark.parametrize("bucket", BUCKETS)
+def test_a_hot_key_passes_cold_ones_which_keep_their_order(bucket):
+    cluster = PagedCluster(bucket)
+    empty_caches(cluster, set(), read_ms=100)
+    cluster.call(1, "SET b:{k}hot 1; wait 500; PING")
+    cold = session_of(cluster, 1)
+    cold.connection.data_received(b"".join(command("APPEND", "b:{k}cold", number) for number in range(20)))
+    hot = send(cluster, 1, "GET b:{k}hot")
+    cluster.world.run(10)
+    assert (hot.replies(), cold.replies()) == ([b"1"], [])
+    assert cluster.call(1, "wait 1000; GET b:{k}cold") == b"".join(b"%d" % number for number in range(20))
+
+
+def test_requests_get_overloaded_if_too_many_wait_or_the_disk_hangs():
+    cluster, replies = MembershipCluster(1), []
+    empty_caches(cluster, set(), read_ms=100 * COLD_WAIT_MS_MAX)
+    for number in range(COLD_REQUESTS_MAX + 3):
+        cluster.nodes[1].get(GetRequest(b"b", b"%d" % number), replies.append)
+    assert [one.kind for one in replies] == ["overloaded"] * 3
+    cluster.world.run(2 * COLD_WAIT_MS_MAX)
+    assert [one.kind for one in replies] == ["overloaded"] * (COLD_REQUESTS_MAX + 3)

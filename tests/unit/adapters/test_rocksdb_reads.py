@@ -1,0 +1,61 @@
+"""RocksDB's cold rows are read in threads, but only while its disk is slow."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from queue import SimpleQueue
+
+import pytest
+
+from quorate.adapters.storage import rocksdb, rocksdb_reads
+from quorate.adapters.storage.rocksdb import RocksDbEngine
+from quorate.adapters.storage.rocksdb_reads import FAST_READS, SLOW_READS
+from quorate.base.ports import Space
+
+ROWS = [(Space.DATA, b"%03d" % number) for number in range(2 * FAST_READS)]
+BLOCK = b"v" * 5_000
+
+
+@pytest.fixture
+def callbacks():
+    return SimpleQueue()
+
+
+@pytest.fixture
+def engine(tmp_path, callbacks):
+    with closing(RocksDbEngine(tmp_path, callbacks.put)) as first:
+        first.write([(*row, BLOCK) for row in ROWS])
+    with closing(RocksDbEngine(tmp_path, callbacks.put)) as reopened:
+        yield reopened
+
+
+def test_a_thread_brings_a_row_into_the_cache_and_a_bulk_scan_does_not(engine, callbacks):
+    assert list(engine.bulk_scan(Space.DATA, b"0", b"9")) == [(key, BLOCK) for _, key in ROWS]
+    warmed = []
+    engine.reads.warm(ROWS[7], warmed.append)
+    callbacks.get(timeout=30)()
+    assert warmed == [row for row in ROWS if not engine.reads.misses_cache(row)] == [ROWS[7]]
+
+
+@pytest.mark.sources
+def test_only_slow_reads_of_cold_rows_show_a_slow_disk(engine, monkeypatch):
+    monkeypatch.setattr(rocksdb, "WAIT_MIN_S", -1)
+    speeds = []
+    engine.reads.watch(speeds.append)
+    for _ in range(2 * SLOW_READS):
+        engine.get(*ROWS[-1])
+    assert speeds == [False]
+    for row in ROWS[:SLOW_READS]:
+        engine.get(*row)
+    assert speeds == [False, True]
+    assert engine.reads.waited_ms > 0
+
+
+@pytest.mark.sources
+def test_fast_samples_show_a_fast_disk(engine, monkeypatch):
+    monkeypatch.setattr(rocksdb_reads, "WAIT_MIN_S", 60)
+    speeds = []
+    engine.reads.watch(speeds.append)
+    speeds.clear()
+    assert not any(map(engine.reads.is_cold, ROWS[:FAST_READS]))
+    assert speeds == [False]
