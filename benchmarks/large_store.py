@@ -1,167 +1,199 @@
-"""One node with ten million small keys: how fast, how large, and how long it takes to start.
+"""Measure requests and background work on three nodes whose data is ten times their caches, on a slow disk.
 
-    python benchmarks/large_store.py [--few 100000] [--many 10000000] [--seconds 10] [--warm-up 30]
+    python benchmarks/large_store.py [--keys 500000] [--read-ms 5] [--other PYTHON] [--only requests,crash,…]
 
-One node (rocksdb, n=1), values of 16 bytes, 64 requests in flight, in a bucket of the last-write-wins kind; keys as
-YCSB chooses them by default (zipfian), and uniform ones, of which no cache knows which will be next. Put and get rates
-are measured with a few keys, then all keys are written, and once the tables are merged both are measured again, and
-once more after a clean stop and a start. Gets of the same kind warm the caches up each time. Starts are timed until
-the node serves, also the one after `kill -9` under load.
+It needs Linux and `cc`. The store is built once, and kept in `--folder`. Each scenario runs on a fresh copy of it, in
+turn with this installation and the `--other` one. Every read of a table file is delayed by `--read-ms`.
+
+    requests   64 clients get, and then overwrite, random keys. Then they get at half of the rate that they reached.
+    crash      A node starts after `kill -9`, until it has its hash trees.
+    repair     A node returns without its last 100 writes, until it has them.
+    join       A fourth node joins. The clean-up lasts until the others have removed what they handed over.
+    backup, export, idle
+
+With `--rate`, clients get so many random keys a second during the other scenarios. Beside any load, one more client
+gets a hot key. Reads and processor time are sums over the nodes. A read "on the loop" holds up its whole node.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
-import tempfile
+import sys
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from random import Random
-from typing import Any
 
+import hiredis
 import uvloop
-from local_nodes import Nodes, cpu_s, running, say
+from large_cluster import BUCKET, FOUNDERS, LargeCluster, address, copy_directory, large_cluster
+from local_nodes import say
 
-import quorate.aio
-from quorate_testing.bench.distributions import uniform, zipfian
+from quorate.base.limits import MIB
+from quorate.cli.connections.link import Link
 
-WORKERS = 64
-VALUE = b"sixteen bytes ok"
-ROUNDS = 3
-SETTLED_WITHIN_S = 300
+CLIENTS = 64
+MISSED_WRITES = 100
+SCENARIOS = ("requests", "crash", "repair", "backup", "export", "join", "idle")
+
+
+class Clients:
+    """Get random keys, or with a `value` overwrite them, at most `rate` times a second."""
+
+    def __init__(
+        self, count: int, keys: int, rate: float, value: bytes = b"", nodes: tuple[int, ...] = FOUNDERS
+    ) -> None:
+        self._count, self._keys, self._interval_s, self._value, self._nodes = count, keys, count / rate, value, nodes
+        self._random = Random()
+        self.latencies_ms: list[float] = []
+        self._failed = 0
+
+    async def run(self, until: asyncio.Task[bool]) -> None:
+        await asyncio.gather(*[self._send(self._nodes[one % len(self._nodes)], until) for one in range(self._count)])
+
+    async def _send(self, node: int, until: asyncio.Task[bool]) -> None:
+        reader, writer = await asyncio.open_connection(*address(node).split(":"))
+        due = time.perf_counter() + self._random.random() * self._interval_s
+        with closing(writer):
+            while not until.done():
+                await asyncio.sleep(due - time.perf_counter())
+                key, began = b"%b:%d" % (BUCKET, self._random.randrange(self._keys)), time.perf_counter()
+                writer.write(hiredis.pack_command((b"SET", key, self._value) if self._value else (b"GET", key)))
+                head = await reader.readuntil()
+                if head.startswith(b"$-1"):
+                    raise SystemExit(f"the key {key!r} is missing")
+                if head.startswith(b"$"):
+                    await reader.readexactly(int(head[1:]) + 2)
+                if head.startswith(b"-"):
+                    self._failed += 1
+                else:
+                    self.latencies_ms.append(1000 * (time.perf_counter() - began))
+                due = began + self._interval_s
+
+    def summary(self, seconds: float) -> str:
+        ordered = sorted(self.latencies_ms) or [float("nan")]
+        tails = f"p50 {ordered[len(ordered) // 2]:.1f} ms, p99 {ordered[len(ordered) * 99 // 100]:.1f} ms"
+        return f"{len(self.latencies_ms) / seconds:.0f} a second, {tails}, {self._failed} failed"
+
+
+class Scenarios:
+    """Each public method is a scenario."""
+
+    def __init__(self, side: str, cluster: LargeCluster, options: argparse.Namespace) -> None:
+        self._side, self._cluster, self._options = side, cluster, options
+
+    def requests(self) -> None:
+        keys, seconds, unlimited = self._options.keys, self._options.seconds, float("inf")
+        self._warm_up()
+        rate = self._measure("gets", _after(seconds), Clients(CLIENTS, keys, unlimited))
+        value = Random(1).randbytes(self._options.value_bytes)
+        self._measure("overwrites", _after(seconds), Clients(CLIENTS, keys, unlimited, value))
+        self._measure("half load", _after(seconds), Clients(CLIENTS, keys, rate / 2))
+
+    def crash(self) -> None:
+        self._write_some()
+        self._cluster.stop(3, kill=True)
+        self._cluster.launch(3)
+        self._measure("crash", self._cluster.is_ready)
+
+    def repair(self) -> None:
+        cluster = self._cluster
+        cluster.stop(3)
+        copy_directory(cluster.directories[3], cluster.path / "outdated")
+        cluster.start(3)
+        self._write_some()
+        cluster.stop(3)
+        cluster.directories[3] = cluster.path / "outdated"
+        self._warm_up()
+        cluster.launch(3)
+        repairs = ("records_received_in_repair", "records_sent_in_repair", "read_repairs")
+        self._measure("repair", lambda: sum(map(cluster.counted, repairs)) >= MISSED_WRITES and cluster.is_ready())
+
+    def backup(self) -> None:
+        self._warm_up()
+        self._measure("backup", self._cluster.command("backup", str(self._cluster.path / "backup")))
+
+    def export(self) -> None:
+        self._warm_up()
+        self._measure("export", self._cluster.command("export", BUCKET.decode(), str(self._cluster.path / "export")))
+
+    def join(self) -> None:
+        cluster = self._cluster
+        cluster.launch(4)
+        cluster.wait(lambda: cluster.document("KV.MEMBERS")["candidates"], 60)
+        self._warm_up()
+        has_joined = cluster.command("join", "n4", "--yes")
+        self._measure("join", has_joined)
+        if has_joined():  # The new node has about three quarters of the keys.
+            self._measure("clean-up", lambda: cluster.counted("strays_handed_over") >= 0.74 * self._options.keys)
+
+    def idle(self) -> None:
+        self._measure("idle", _after(self._options.idle_seconds))
+
+    def _write_some(self) -> None:
+        with Link(address(1)) as link:
+            for number in range(1, MISSED_WRITES + 1):
+                link.call("KV.PUT", b"%b:%d" % (BUCKET, number), "new", "W", "3")
+
+    def _warm_up(self) -> None:
+        """Bring the tables' indexes and filters into the caches, as on nodes that have been running for a while."""
+        self._cluster.disk.delay_us = 200
+        nodes = tuple(one for one in FOUNDERS if one in self._cluster.nodes)
+        uvloop.run(self._wait(_after(2), [Clients(CLIENTS, self._options.keys, float("inf"), nodes=nodes)]))
+
+    def _measure(self, name: str, is_done: Callable[[], object], cold: Clients | None = None) -> float:
+        """Report the time until `is_done`, and return the rate that the `cold` clients have reached."""
+        cluster, options, disk = self._cluster, self._options, self._cluster.disk
+        if cold is None and options.rate:
+            cold = Clients(CLIENTS, options.keys, options.rate, nodes=(1, 2))  # The third node may be starting.
+        loads = {} if cold is None else {"cold keys": cold, "hot key": Clients(2, 1, 100, nodes=(1, 2))}
+        disk.delay_us, disk.reads, disk.bytes, disk.loop_reads = int(1000 * options.read_ms), 0, 0, 0
+        began, used_s = time.monotonic(), cluster.cpu_s()
+        has_ended = uvloop.run(self._wait(is_done, list(loads.values())))
+        seconds, used_s = time.monotonic() - began, cluster.cpu_s() - used_s
+        say(
+            f"{name:10} {self._side:5} {'' if has_ended else 'unfinished after '}{seconds:.1f} s, "
+            f"processor {used_s:.1f} s, {disk.reads} reads of {disk.bytes / MIB:.0f} MiB, "
+            f"{disk.loop_reads} on the loop ({disk.loop_reads * options.read_ms / 1000:.2f} s), "
+            f"memory {cluster.peak_mib()} MiB"
+        )
+        for label, clients in loads.items():
+            say(f"{'':17}{label}: {clients.summary(seconds)}")
+        return 0 if cold is None else len(cold.latencies_ms) / seconds
+
+    async def _wait(self, is_done: Callable[[], object], loads: list[Clients]) -> bool:
+        until = asyncio.create_task(asyncio.to_thread(self._cluster.wait, is_done, self._options.limit))
+        await asyncio.gather(*[clients.run(until) for clients in loads])
+        return await until
+
+
+def _after(seconds: float) -> Callable[[], bool]:
+    ends = time.monotonic() + seconds
+    return lambda: time.monotonic() >= ends
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--few", type=int, default=100_000)
-    parser.add_argument("--many", type=int, default=10_000_000)
-    parser.add_argument("--seconds", type=float, default=10, help="of each operation of each kind")
-    parser.add_argument("--warm-up", type=float, default=30, help="seconds of gets before each measurement")
+    parser.add_argument("--keys", type=int, default=500_000)
+    parser.add_argument("--value-bytes", type=int, default=500)
+    parser.add_argument("--read-ms", type=float, default=5)
+    parser.add_argument("--other", metavar="PYTHON", help="the interpreter of another installation")
+    parser.add_argument("--only", default=",".join(SCENARIOS), help="scenarios, separated by commas; they may repeat")
+    parser.add_argument("--seconds", type=float, default=5, help="for each kind of request")
+    parser.add_argument("--idle-seconds", type=float, default=600)
+    parser.add_argument("--limit", type=float, default=900, help="seconds after which a scenario is cut short")
+    parser.add_argument("--rate", type=float, default=0)
+    parser.add_argument("--folder", type=Path, default=Path(__file__).parents[1] / "build" / "large-store")
     options = parser.parse_args()
-    with (
-        tempfile.TemporaryDirectory(prefix="quorate-large-") as folder,
-        running(Path(folder) / "data", 1, "rocksdb") as nodes,
-    ):
-        few, many = uvloop.run(measure(nodes, options.few, options.many, options.seconds, options.warm_up))
-        compare(options.few, few, options.many, many)
-        say(f"resident: {resident_bytes(nodes) / 2**20:.0f} MiB, at most {resident_bytes(nodes, 'VmHWM') / 2**20:.0f}")
-        began = time.monotonic()
-        nodes.stop(1)
-        say(f"clean stop: {time.monotonic() - began:.1f} s")
-        say(f"start after a clean stop: {timed_start(nodes):.1f} s")
-        again = uvloop.run(measure_again(nodes, options.many, options.seconds, options.warm_up))
-        compare(options.few, few, options.many, again)
-        uvloop.run(write_for_a_while(nodes, options.many, options.seconds))
-        nodes.kill(1)
-        say(f"start after kill -9 under load: {timed_start(nodes):.1f} s")
-
-
-def compare(few: int, rates_few: dict[str, float], many: int, rates_many: dict[str, float]) -> None:
-    for name, rate_few in rates_few.items():
-        rate_many = rates_many[name]
-        say(f"{name}: {rate_few:.0f} ops/s at {few} keys, {rate_many:.0f} at {many}: {rate_many / rate_few:.0%}")
-
-
-async def measure(
-    nodes: Nodes, few: int, many: int, seconds: float, warm_up_s: float
-) -> tuple[dict[str, float], dict[str, float]]:
-    """Operations a second by kind, with few and with many keys."""
-    async with quorate.aio.connect(nodes.address()) as db:
-        bucket = db.bucket("large")
-        await bucket.set(conflicts="lww", n=1, r=1, w=1)
-        await write_all(bucket, range(few))
-        figures_few = await rates(bucket, few, seconds, warm_up_s)
-        began = time.monotonic()
-        await write_all(bucket, range(few, many))
-        took_s = time.monotonic() - began
-        say(f"wrote {many - few} keys in {took_s:.0f} s, {(many - few) / took_s:.0f} a second")
-        say(f"merged what was written for another {await settle(nodes):.0f} s")
-        return figures_few, await rates(bucket, many, seconds, warm_up_s)
-
-
-async def measure_again(nodes: Nodes, keys: int, seconds: float, warm_up_s: float) -> dict[str, float]:
-    async with quorate.aio.connect(nodes.address()) as db:
-        return await rates(db.bucket("large"), keys, seconds, warm_up_s)
-
-
-async def rates(bucket: Any, keys: int, seconds: float, warm_up_s: float) -> dict[str, float]:
-    """By distribution and operation: the medians of a few rounds, put and get in turns. `seconds` for each."""
-    found: dict[str, float] = {}
-    for name, numbers in (("zipfian", zipfian(keys, Random(1))), ("uniform", uniform(keys, Random(1)))):
-        for operation, rate_per_s in (await rates_of(bucket, numbers, seconds, warm_up_s)).items():
-            found[f"{name} {operation}"] = rate_per_s
-    return found
-
-
-async def rates_of(bucket: Any, numbers: Iterator[int], seconds: float, warm_up_s: float) -> dict[str, float]:
-    async def put() -> None:
-        await bucket.put(b"key%09d" % next(numbers), VALUE)
-
-    async def get() -> None:
-        if not await bucket.get(b"key%09d" % next(numbers)):
-            raise SystemExit("a key that was written is not there")
-
-    await rate(get, warm_up_s)
-    found: dict[str, list[float]] = {"put": [], "get": []}
-    for _ in range(ROUNDS):
-        for name, act in (("put", put), ("get", get)):
-            found[name].append(await rate(act, seconds / ROUNDS))
-    return {name: sorted(values)[ROUNDS // 2] for name, values in found.items()}
-
-
-async def rate(act: Callable[[], Awaitable[None]], seconds: float) -> float:
-    began = time.monotonic()
-    until = began + seconds
-    done = 0
-
-    async def worker() -> None:
-        nonlocal done
-        while time.monotonic() < until:
-            await act()
-            done += 1
-
-    await asyncio.gather(*(worker() for _ in range(WORKERS)))
-    return done / (time.monotonic() - began)
-
-
-async def write_all(bucket: Any, numbers: Iterable[int]) -> None:
-    left = iter(numbers)
-
-    async def worker() -> None:
-        for number in left:
-            await bucket.put(b"key%09d" % number, VALUE)
-
-    await asyncio.gather(*(worker() for _ in range(WORKERS)))
-
-
-async def write_for_a_while(nodes: Nodes, keys: int, seconds: float) -> None:
-    async with quorate.aio.connect(nodes.address()) as db:
-        await rates_of(db.bucket("large"), uniform(keys, Random(2)), seconds, 0)
-
-
-async def settle(nodes: Nodes) -> float:
-    """Wait until the node has merged its tables and takes next to no processor time; seconds."""
-    began = time.monotonic()
-    used_s = cpu_s(nodes.pid(1))
-    while time.monotonic() - began < SETTLED_WITHIN_S:
-        await asyncio.sleep(1)
-        before_s, used_s = used_s, cpu_s(nodes.pid(1))
-        if used_s - before_s < 0.1:
-            return time.monotonic() - began
-    raise SystemExit("the node is still busy, long after everything was written")
-
-
-def resident_bytes(nodes: Nodes, field: str = "VmRSS") -> int:
-    status = Path(f"/proc/{nodes.pid(1)}/status").read_text()
-    line = next(line for line in status.splitlines() if line.startswith(field))
-    return int(line.split()[1]) * 1024
-
-
-def timed_start(nodes: Nodes) -> float:
-    began = time.monotonic()
-    nodes.start(1)
-    return time.monotonic() - began
+    if not set(names := options.only.split(",")) <= set(SCENARIOS):
+        parser.error(f"the scenarios are {', '.join(SCENARIOS)}")
+    sides = {"this": sys.executable} | ({"other": options.other} if options.other else {})
+    for name in names:
+        for side, python in sides.items():
+            with large_cluster(python, options.folder.resolve(), options.keys, options.value_bytes) as cluster:
+                getattr(Scenarios(side, cluster, options), name)()
 
 
 if __name__ == "__main__":
