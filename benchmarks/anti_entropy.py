@@ -30,9 +30,9 @@ from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.base.errors import QuorateError
 from quorate.base.keyspace import canonical_name, prefix_end, slot_of_name, storage_key
 from quorate.base.ports import Space, WriteOperation
+from quorate.dynamo.store.journal import PREFIX
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
-from quorate.replica.saved_trees import PREFIX
 from quorate.storage.envelope import digest_of, pack
 
 BATCH = 5_000

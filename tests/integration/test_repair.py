@@ -11,7 +11,7 @@ from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.base.keyspace import prefix_end
 from quorate.base.ports import Space, WriteOperation
 from quorate.cli.connections.link import Link
-from quorate.replica.saved_trees import PREFIX
+from quorate.dynamo.store.journal import PREFIX
 from tests.conftest import MakeCluster
 from tests.settled import differing, eventually, wait_until_hints_are_home
 

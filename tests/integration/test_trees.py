@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from array import array
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.base.ports import Space
 from quorate.cli.connections.link import Link
+from quorate.dynamo.store.journal import checkpoint_key
 from quorate.dynamo.store.merkle import Forest, leaves_per_partition
-from quorate.replica.saved_trees import Shape, load_trees
+from quorate.storage.documents import opened
 from quorate.storage.envelope import unpack
 from tests.background_load import Users
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, MakeCluster
@@ -34,7 +37,9 @@ def stored_and_made(path: Path, partitions: int) -> tuple[Forest, Forest, int]:
     engine = RocksDbEngine(path, lambda callback: None)
     try:
         assert engine.report.clean
-        assert load_trees(engine, Shape(partitions, leaf_count, 3, {}), {3: saved}) == [], "all were ready"
+        for row, stored in engine.scan(Space.META, checkpoint_key(0), checkpoint_key(partitions)):
+            for leaves in msgspec.msgpack.decode(opened(stored, row))[2].values():
+                saved.plant(int.from_bytes(row[-2:], "big"), array("Q", leaves))
         records = 0
         for key, stored in engine.scan(Space.DATA, b"", b"\xff\xff"):
             made.update(key, unpack(key, stored)[0])

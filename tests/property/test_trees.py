@@ -62,7 +62,7 @@ class TreesMachine(RuleBasedStateMachine):
         ]
         for patched in self.patches:
             patched.start()
-        options = NodeOptions(record_cache_bytes=1 << 20 if cached else 0)
+        options = NodeOptions(journal_bytes_max=600, record_cache_bytes=1 << 20 if cached else 0)
         self.forgetful = damaged_max == 1
         self.cluster = SmallCluster(1, PARTITIONS, options)
         self.digests: dict[bytes, int] = {}
@@ -198,7 +198,6 @@ class TreesMachine(RuleBasedStateMachine):
             self.engine.data[Space.META, documents[0]] = stored[:-1] + bytes([stored[-1] ^ 1])
         self.cluster.boot(1)
         self.take_node()
-        assert not any(space == Space.META and key.startswith(b"tree:") for space, key in self.engine.data)
         self.cluster.world.run(0)
 
     @invariant()

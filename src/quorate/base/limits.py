@@ -400,8 +400,14 @@ CROSS_REGION_BYTES_MAX: Final = 64 * MIB
 
 # Anti-entropy.
 ANTI_ENTROPY_INTERVAL_MS: Final = 10_000
+JOURNAL_BYTES_MAX: Final = 4 * MIB
+"""The size of the journal at which a node saves its hash trees. A start after a crash replays about this much."""
+JOURNAL_SEGMENTS_MAX: Final = 16
+"""How many lists of recently changed keys a partition keeps for anti-entropy. A checkpoint adds at most one."""
 EXCHANGE_KEYS_MAX: Final = 512
 """How many keys one anti-entropy request lists."""
+EXCHANGE_LEAVES_MAX: Final = EXCHANGE_KEYS_MAX // (2 * JOURNAL_SEGMENTS_MAX)
+"""For how many leaves one anti-entropy request asks about recently changed keys."""
 EXCHANGE_RECORDS_MAX: Final = 32
 """The most records in one anti-entropy reply. Storing this many blocks the receiver for less than a millisecond."""
 EXCHANGE_BYTES_MAX: Final = MIB

@@ -23,6 +23,7 @@ class NodeOptions(msgspec.Struct, frozen=True):
     page_fanout: int = limits.PAGE_FANOUT
     """Large collections are stored in a tree of pages, with this many rows per page on average. 0 disables paging."""
     record_cache_bytes: int = 64 * limits.MIB
+    journal_bytes_max: int = limits.JOURNAL_BYTES_MAX
     disk_free_fraction_min: float = 0.02
     """If less than this fraction of the disk is free, the node stops accepting writes."""
     retry_ms: float = 100.0

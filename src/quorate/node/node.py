@@ -82,7 +82,6 @@ from quorate.node.upkeep.tombstones.held_keys import HeldKeys
 from quorate.node.upkeep.tombstones.missed_collections import MissedCollections
 from quorate.node.upkeep.tombstones.sweep import Sweep
 from quorate.replica.disk_space import DiskWatch
-from quorate.replica.saved_trees import start_trees, stop_trees
 from quorate.replica.storage import NodeStorage
 from quorate.values.crdt.messages import ReadAfterPuts
 from quorate.values.pages.page_set import PageSet
@@ -159,7 +158,7 @@ class Node:
         if not self.storage.began_empty:
             self.peers.on_restarted()
         try:
-            start_trees(self.ports.engine, self.storage.trees)
+            self.storage.saved_trees.start()
             self.storage.completions.load(self._is_newborn)
             self._save_completeness()
             self.bootstrap.restore()
@@ -188,7 +187,8 @@ class Node:
         self.groups.apply_stable()
         self.storage.commits.flush()
         self.incarnations.save()
-        stop_trees(self.ports.engine, self.read_only_mode, self.storage)
+        if not self.read_only_mode.broken:
+            self.storage.saved_trees.stop()
 
     def set_limits(
         self, value_bytes_max: int, clock_skew_max_ms: int, request_timeout_ms: int, transfer_percent: int

@@ -1,137 +1,212 @@
-"""Saves the hash trees at a clean stop, so that the next start need not rebuild them.
+"""Saves checkpoints of the hash trees, and restores the trees at a start without reading any record.
 
-The next start loads the trees, and removes them from the disk before it writes anything else. So saved trees always
-match the stored records. Each non-empty tree is one document in the engine's metadata (`Space.META`). A header, written
-last, holds the number of trees and the settings for which they were built. Every document has a checksum.
+Each partition has its own checkpoint, which names the first row of the journal (`dynamo.store.journal`) that it lacks.
+So partitions are saved a few at a time, while writes go on. The *head* then moves the journal's start forward.
+
+Nothing here needs an fsync: a power failure loses only the latest batches, with their records and rows alike. A
+partition whose checkpoint is damaged, missing or made for other schemes is rebuilt from its records.
 """
 
 from __future__ import annotations
 
 import logging
 from array import array
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator
 from struct import Struct
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
+from xxhash import xxh3_64_intdigest
 
-from quorate.base.errors import StorageError
-from quorate.base.ports import Engine, Space, WriteOperation
-from quorate.base.read_only import ReadOnlyMode
+from quorate.base.errors import DamagedRecord
+from quorate.base.keyspace import prefix_end
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Space
 from quorate.dynamo.ring.schemes import Scheme
-from quorate.dynamo.store.merkle import Forest
+from quorate.dynamo.store.journal import PREFIX, checkpoint_key, has_whole_batches, row_key
 from quorate.dynamo.store.storage import Storage
-from quorate.dynamo.store.trees import Trees
 from quorate.storage.documents import opened, sealed
 
 log = logging.getLogger(__name__)
 
-PREFIX: Final = b"tree:"
-_PREFIX_END: Final = b"tree;"
-_HEAD_KEY: Final = PREFIX + b"head"
-_FORMAT: Final = 3
-_DOCUMENTS_PER_BATCH: Final = 256
+HEAD_KEY: Final = PREFIX + b"head"
+_STEP_PARTITIONS: Final = 16
+_STEP_ROWS: Final = 512
+
+Document = TypeVar("Document")
+Shape = tuple[int, int, Scheme, dict[bytes, Scheme]]
+"""What trees were built for: partitions, leaves in each, the default scheme, and the buckets with other schemes."""
 
 
-class Shape(msgspec.Struct, frozen=True, array_like=True):
-    """The settings for which trees were built. Saved trees of another shape are not loaded."""
-
-    partitions: int
-    leaf_count: int
-    default_scheme: Scheme
-    special: dict[bytes, Scheme]
-    """The buckets whose replica placement (`dynamo.ring.schemes`) differs from the default."""
+class _Head(msgspec.Struct, frozen=True):
+    first_row: int
+    unused: list[int]
+    """The partitions that need no checkpoint, because they had no record before `first_row`."""
+    first_stored_row: int = 0
+    """The rows from here to `first_row` may be left to delete."""
 
 
-class _Head(msgspec.Struct, frozen=True, array_like=True):
-    format: int
-    shape: Shape
-    documents: int
-    unhashed: list[int]
-    """The partitions whose trees were out of date at the stop. Any other partition without a document is empty."""
+class _Checkpoint(msgspec.Struct, frozen=True, array_like=True):
+    next_row: int
+    shape_hash: int
+    leaves: dict[Scheme, bytes] | None
+    """The trees that are not empty, or None if the partition must be rebuilt."""
+    keys: list[bytes]
+    segments: int
 
 
-def shape_of(trees: Trees) -> Shape:
-    return Shape(trees.partitions, trees.leaf_count, trees.default_scheme, trees.special)
+class SavedTrees:
+    """Loads one node's trees, and saves them whenever the journal is full."""
 
+    def __init__(self, ports: Ports, storage: Storage) -> None:
+        self._engine = ports.engine
+        self._commits, self._trees, self._journal = storage.commits, storage.trees, storage.trees.journal
+        self._leaves = Struct(f"<{self._trees.leaf_count}Q")
+        self._unused: list[int] = []
+        self._first_stored_row = 0
+        self._task = ports.tasks.add("tree-checkpoints", self._save_in_background)
 
-def start_trees(engine: Engine, trees: Trees) -> None:
-    """Load the trees that a clean stop has saved, and delete the saved copy. If this raises `StorageError`, the caller
-    must write no records, or the saved copy would become stale."""
-    may_load = engine.report.clean and not engine.report.fresh
-    unhashed = load_trees(engine, shape_of(trees), trees.forests) if may_load else None
-    if saved := [key for key, _ in engine.scan(Space.META, PREFIX, _PREFIX_END)]:
-        engine.write([(Space.META, key, None) for key in saved])
-    trees.start(unhashed)
+    def start(self) -> None:
+        """Restore the trees. If this raises `StorageError`, the caller must write no records."""
+        journal, partitions = self._journal, range(self._trees.partitions)
+        written_early = [partition for partition in partitions if journal.is_unsaved[partition]]
+        head = self._read(HEAD_KEY, _Head) if has_whole_batches(self._engine) else None
+        try:
+            missing = self._start_journal() if head is None else self._load(head)
+        except DamagedRecord as error:
+            log.warning("rebuilding the hash trees: %s", error)
+            missing = self._start_journal()
+        journal.start(self._task.wake)
+        self._trees.start(missing + written_early)
 
+    def stop(self) -> None:
+        """Save a last checkpoint, so that the next start has nothing to replay."""
+        if self._commits.journal_row is not None and not self._commits.failed:
+            for _ in self._save():
+                self._commits.flush()
 
-def stop_trees(engine: Engine, read_only_mode: ReadOnlyMode, storage: Storage) -> None:
-    """Save the trees at a clean stop, if they match the disk. No record may be written afterwards."""
-    trees, commits = storage.trees, storage.commits
-    if read_only_mode.broken or commits.failed or commits.queued_between(b"", b"\xff\xff"):
-        log.info("the hash trees are not saved; the next start rebuilds them")
-        return
-    try:
-        save_trees(engine, shape_of(trees), trees.forests, trees.inexact_partitions())
-    except StorageError as error:
-        log.warning("cannot save the hash trees; the next start rebuilds them: %s", error)
-    else:
-        trees.are_saved = True
+    # --- Loading ---
 
-
-def save_trees(engine: Engine, shape: Shape, forests: Mapping[int, Forest], unhashed: Sequence[int]) -> None:
-    """Save the trees of `forests`, except those of the `unhashed` partitions, which are out of date. Raises
-    `StorageError`."""
-    left_out = frozenset(unhashed)
-    documents = 0
-    batch: list[WriteOperation] = []
-    for scheme, forest in forests.items():
-        for partition in range(shape.partitions):
-            if partition in left_out or forest.empty(partition):
+    def _load(self, head: _Head) -> list[int]:
+        """Load the checkpoints and replay the journal. Returns the partitions that must be rebuilt."""
+        self._unused, self._first_stored_row = head.unused, head.first_stored_row
+        trees, journal, shape_hash = self._trees, self._journal, self._shape_hash()
+        next_rows = dict.fromkeys(head.unused, head.first_row)
+        for row, stored in self._engine.bulk_scan(Space.META, checkpoint_key(0), checkpoint_key(trees.partitions)):
+            partition, saved = int.from_bytes(row[-2:], "big"), _decode(row, stored, _Checkpoint)
+            next_rows.pop(partition, None)
+            if saved is None:
                 continue
-            documents += 1
-            key = _key(scheme, partition)
-            batch.append((Space.META, key, sealed(_leaves_format(shape).pack(*forest.leaves(partition)), key)))
-            if len(batch) >= _DOCUMENTS_PER_BATCH:
-                engine.write(batch)
-                batch = []
-    head = msgspec.msgpack.encode(_Head(_FORMAT, shape, documents, list(unhashed)))
-    batch.append((Space.META, _HEAD_KEY, sealed(head, _HEAD_KEY)))
-    engine.write(batch)
+            journal.keys[partition], journal.segments[partition] = saved.keys, saved.segments
+            if saved.leaves is not None and saved.shape_hash == shape_hash:
+                next_rows[partition] = saved.next_row
+                for scheme, leaves in saved.leaves.items():
+                    self._plant(scheme, partition, leaves)
+        self._replay(head.first_row, next_rows)
+        return [partition for partition in range(trees.partitions) if partition not in next_rows]
+
+    def _replay(self, first_row: int, next_rows: dict[int, int]) -> None:
+        """Apply each change that its partition's checkpoint lacks."""
+        trees, journal = self._trees, self._journal
+        for number, changes in enumerate(journal.replay(first_row), first_row):
+            for key, delta in zip(changes[::2], changes[1::2], strict=True):
+                partition = key[0] << 8 | key[1]
+                if number >= next_rows.get(partition, 0):
+                    trees.forests[trees.scheme_of(key)].update(key, delta)
+                    journal.keys[partition].append(key)
+                    journal.is_unsaved[partition] = True
+
+    def _start_journal(self) -> list[int]:
+        """Replace all saved state with an empty journal. Returns the partitions that must be rebuilt."""
+        engine, partitions = self._engine, list(range(self._trees.partitions))
+        missing = [] if engine.report.fresh else self._load_0_11()
+        if rows := [row for row, _ in engine.bulk_scan(Space.META, PREFIX, prefix_end(PREFIX))]:
+            engine.write([(Space.META, row, None) for row in rows])
+        self._journal.number = self._first_stored_row = 0
+        self._unused = partitions if engine.report.fresh else []
+        self._write(HEAD_KEY, _Head(0, self._unused))
+        if not engine.report.fresh:
+            self._journal.is_unsaved = [True] * len(partitions)
+            self._task.wake()
+        return partitions if missing is None else missing
+
+    def _load_0_11(self) -> list[int] | None:
+        """Load the trees from a clean stop of Quorate 0.11. Returns the missing partitions, or None for all."""
+        head = self._read(HEAD_KEY, tuple[int, Shape, int, list[int]]) if self._engine.report.clean else None
+        if head is None or head[:2] != (3, self._shape()):
+            return None
+        _, _, count, missing = head
+        for row, stored in self._engine.bulk_scan(Space.META, PREFIX, prefix_end(PREFIX)):
+            if row != HEAD_KEY and (leaves := opened(stored, row)):
+                self._plant(*divmod(int.from_bytes(row[len(PREFIX) :], "big"), 1 << 16), leaves)
+                count -= 1
+        return None if count else missing
+
+    def _plant(self, scheme: Scheme, partition: int, leaves: bytes) -> None:
+        self._trees.forests[scheme].plant(partition, array("Q", self._leaves.unpack(leaves)))
+
+    def _read(self, row: bytes, kind: type[Document]) -> Document | None:
+        return _decode(row, self._engine.get(Space.META, row) or b"", kind)
+
+    # --- Saving ---
+
+    async def _save_in_background(self) -> None:
+        for _ in self._save():
+            if not await self._commits.committed(False):
+                return
+
+    def _save(self) -> Iterator[None]:
+        """Save the changed partitions, and then trim the journal. Yields whenever a batch should be written."""
+        journal, first_row = self._journal, self._end_row()
+        journal.size_bytes = 0
+        unsaved = [partition for partition, is_unsaved in enumerate(journal.is_unsaved) if is_unsaved]
+        self._unused = sorted(set(self._unused).difference(unsaved))
+        for first in range(0, len(unsaved), _STEP_PARTITIONS):
+            self._save_partitions(unsaved[first : first + _STEP_PARTITIONS])
+            yield
+        while True:
+            rows = range(self._first_stored_row, first_row)[:_STEP_ROWS]
+            for number in rows:
+                self._commits.put_meta(row_key(number), None)
+            self._first_stored_row += len(rows)
+            self._write(HEAD_KEY, _Head(first_row, self._unused, self._first_stored_row))
+            yield
+            if self._first_stored_row >= first_row:
+                return
+
+    def _save_partitions(self, partitions: list[int]) -> None:
+        journal, next_row, shape_hash = self._journal, self._end_row(), self._shape_hash()
+        inexact = set(self._trees.inexact_partitions())
+        for partition in partitions:
+            journal.compact_keys(partition)
+            leaves = None if partition in inexact else self._packed_leaves(partition)
+            saved = _Checkpoint(next_row, shape_hash, leaves, journal.keys[partition], journal.segments[partition])
+            self._write(checkpoint_key(partition), saved)
+            journal.is_unsaved[partition] = False
+
+    def _packed_leaves(self, partition: int) -> dict[Scheme, bytes]:
+        forests = self._trees.forests.items()
+        return {n: self._leaves.pack(*forest.leaves(partition)) for n, forest in forests if not forest.empty(partition)}
+
+    def _end_row(self) -> int:
+        """End the journal's current row, because the trees include queued writes. Returns the next row's number."""
+        if row := self._journal.take_row():
+            self._commits.put_meta(row[1], row[2])
+        return self._journal.number
+
+    def _write(self, row: bytes, document: _Head | _Checkpoint) -> None:
+        self._commits.put_meta(row, sealed(msgspec.msgpack.encode(document), row))
+
+    def _shape(self) -> Shape:
+        trees = self._trees
+        return trees.partitions, trees.leaf_count, trees.default_scheme, trees.special
+
+    def _shape_hash(self) -> int:
+        return xxh3_64_intdigest(msgspec.msgpack.encode(self._shape()))
 
 
-def load_trees(engine: Engine, shape: Shape, forests: Mapping[int, Forest]) -> list[int] | None:
-    """Load the saved trees into the empty `forests`, and return the partitions that were not saved.
-
-    Returns None if the documents are incomplete, damaged or of another shape. `forests` may then be partly filled.
-    Raises `StorageError`.
-    """
-    raw = opened(engine.get(Space.META, _HEAD_KEY) or b"", _HEAD_KEY)
-    if raw is None:
-        return None
+def _decode(row: bytes, stored: bytes, kind: type[Document]) -> Document | None:
     try:
-        head = msgspec.msgpack.decode(raw, type=_Head)
+        return msgspec.msgpack.decode(opened(stored, row) or b"", type=kind)
     except msgspec.DecodeError:
         return None
-    if head.format != _FORMAT or head.shape != shape:
-        return None
-    documents = 0
-    for key, stored in engine.scan(Space.META, PREFIX, _PREFIX_END):
-        if key == _HEAD_KEY:
-            continue
-        raw = opened(stored, key)
-        if raw is None or len(raw) != 8 * shape.leaf_count:
-            return None
-        scheme, partition = divmod(int.from_bytes(key[len(PREFIX) :], "big"), 1 << 16)
-        forests[scheme].plant(partition, array("Q", _leaves_format(shape).unpack(raw)))
-        documents += 1
-    return head.unhashed if documents == head.documents else None
-
-
-def _key(scheme: Scheme, partition: int) -> bytes:
-    # Only the schemes of `placement=together` need more than the four bytes that Quorate 0.10 reads.
-    return PREFIX + scheme.to_bytes(6 if scheme >> 32 else 4, "big") + partition.to_bytes(2, "big")
-
-
-def _leaves_format(shape: Shape) -> Struct:
-    return Struct(f"<{shape.leaf_count}Q")

@@ -52,6 +52,8 @@ class CommitQueue:
         self._syncs_asked = 0
         self._unsynced = 0
         self._scheduled = False
+        self.journal_row: Callable[[], WriteOperation | None] | None = None
+        """A hook that returns the journal's row for each batch."""
         self.failed = False
         self.number = 0
         """The sequence number of the batch that is currently being filled."""
@@ -163,6 +165,8 @@ class CommitQueue:
             batch: list[WriteOperation] = [(_DATA, key, stored) for key, stored in self._queued.items()]
             if derived:
                 batch += derived
+            if self.journal_row is not None and (row := self.journal_row()) is not None:
+                batch.append(row)
             if self._hints:
                 batch += [(Space.HINTS, key, stored) for key, stored in self._hints.items()]
                 self._hints = {}

@@ -47,6 +47,7 @@ SWEEP_INTERVAL_MS = 6_000
 COLLECT_QUIET_MS = 8_000
 """Longer than the deadlines of the simulated clients and of hints: no message is under way for longer."""
 HOMES_AWAITED_MS = (HOURS_MS, 3_000)
+JOURNALS_BYTES = (8_192, 65_536, NodeOptions().journal_bytes_max)
 CACHES_BYTES = (64 * MIB, 64 * MIB, 16 * KIB)
 """In some seeds nodes read nearly everything from their disks."""
 WHOLE_RECORDS_BYTES = (0, 200, 4 * KIB)
@@ -177,6 +178,7 @@ def _options_of_nodes(rng: SeededRng, bursts: bool) -> NodeOptions:
         record_cache_bytes=rng.choice(CACHES_BYTES),
         anti_entropy_interval_ms=rng.choice(EXCHANGE_INTERVALS_MS),
         hint_home_awaited_ms=rng.choice(HOMES_AWAITED_MS),
+        journal_bytes_max=rng.choice(JOURNALS_BYTES),
         sweep_interval_ms=SWEEP_INTERVAL_MS,
         collect_quiet_ms=COLLECT_QUIET_MS,
     )

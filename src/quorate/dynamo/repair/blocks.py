@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.limits import EXCHANGE_RECORDS_MAX
+from quorate.base.ports import Space
 from quorate.base.steps import Wait
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.store.storage import Storage
@@ -42,14 +43,18 @@ class BlockMerge:
 
     async def run(self, step: Callable[[], Awaitable[None]]) -> None:
         """Store the block. `step()` is awaited before each piece of work, and can abort the merge by raising."""
+        cold_reads, keys = self._storage.cold_reads, [key for key, _ in self._block]
+        await cold_reads.rows(Space.DATA, keys)
         await step()
         others = self._store_new()
         count = len(self._block) - len(others)
         for first in range(0, len(others), EXCHANGE_RECORDS_MAX):
-            if first:
+            places = others[first : first + EXCHANGE_RECORDS_MAX]
+            if first or cold_reads.is_on:
                 self._storage.commits.flush()
+                await cold_reads.records([keys[place] for place in places], writes=True)
                 await step()
-            count += sum(self._merge(*self._block[place]) for place in others[first : first + EXCHANGE_RECORDS_MAX])
+            count += sum(self._merge(*self._block[place]) for place in places)
         if await Wait(self._commit):
             self.stored = count
 

@@ -2,7 +2,8 @@
 
 1. This node sends all its Merkle roots. Writes in flight make some differ, so it resends those after `SETTLE_MS`.
 2. For each partition that still differs, it descends the tree level by level to the leaves that differ.
-3. It lists the keys and digests that it holds in those leaves, one range at a time. The peer replies with its records
+3. If recently changed keys explain the difference (`recent_changes`), it reads only those. Otherwise it scans.
+4. It lists the keys and digests that it has read, one range at a time. The peer replies with its records
    that differ, and with the keys that it wants. Sending whole leaves could move megabytes for one value.
 
 A *transfer* takes the same steps for a bootstrapping partition, with larger replies (`base.admission.transfers`). A
@@ -27,6 +28,7 @@ from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.limits import (
     EXCHANGE_BYTES_MAX,
     EXCHANGE_KEYS_MAX,
+    EXCHANGE_LEAVES_MAX,
     EXCHANGE_RECORD_BYTES_MAX,
     EXCHANGE_RECORDS_HELD_MAX_MS,
     EXCHANGE_RECORDS_PER_OPERATION,
@@ -38,16 +40,20 @@ from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.repair.blocks import BlockMerge
 from quorate.dynamo.repair.leaf_scan import LeafScan
 from quorate.dynamo.repair.messages import (
+    ChosenKeys,
     FillKeys,
     LeafKeys,
     LeafKeysReply,
+    RecentKeys,
+    RecentKeysReply,
     TreeRoots,
     TreeRootsReply,
     TreeSums,
     TreeSumsReply,
 )
+from quorate.dynamo.repair.recent_changes import DEPTHS, RecentChanges
 from quorate.dynamo.repair.reconcile import Entry, bounds_of_bucket
-from quorate.dynamo.store.merkle import HashTree, children, widths
+from quorate.dynamo.store.merkle import HashTree, children, leaf_of, widths
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import PeerRequest, Status
 from quorate.net.waits import Wait, admission, pause, run, together
@@ -74,7 +80,7 @@ EXCHANGE_TIMEOUT_MS: Final = 10_000
 _NUMBER_BYTES: Final = 9
 """The size of an encoded digest."""
 
-Reply = TypeVar("Reply", TreeRootsReply, TreeSumsReply, LeafKeysReply)
+Reply = TypeVar("Reply", TreeRootsReply, TreeSumsReply, LeafKeysReply, RecentKeysReply)
 
 
 @dataclass(slots=True)
@@ -209,14 +215,6 @@ class Exchange:
         if errors:
             raise next((error for error in errors if isinstance(error, _ExchangeGivenUp)), errors[0])
 
-    def _is_nearly_empty(self, n: int, partition: int) -> bool:
-        """True if a bootstrapping partition has so few records here that listing them is cheaper than walking its
-        tree."""
-        trees = self._storage.trees
-        if not (self._needs_transfer(n, partition) and trees.ready(partition, n)):
-            return False
-        return 2 * trees.tree(partition, n).leaves.count(0) > self._leaf_count
-
     async def _lane(self, n: int, suspects: list[int], errors: list[Exception]) -> None:
         """One worker: it repairs partitions from the shared queue `suspects`, and adds its exceptions to `errors`."""
         while suspects and not any(isinstance(error, _ExchangeGivenUp) for error in errors):
@@ -228,6 +226,8 @@ class Exchange:
             except _PartitionGivenUp as reason:
                 self.figures.failed += 1
                 log.debug("partition %d was not compared with #%d to its end: %s", partition, self.peer, reason)
+            except StorageError as error:
+                errors.append(_ExchangeGivenUp(f"this node's disk: {error}"))
             except Exception as error:
                 errors.append(error)
             self._in_progress.remove(partition)
@@ -265,20 +265,21 @@ class Exchange:
 
     async def _look_into(self, found: PartitionFigures) -> None:
         found.is_transfer = self._needs_transfer(found.n, found.partition)
-        leaves: list[int] = []
-        every_leaf = self._is_nearly_empty(found.n, found.partition)
-        if not every_leaf:
-            is_empty = self._tree(found).root == 0
-            leaves = list(range(self._leaf_count)) if is_empty else await self._differing_leaves(found)
+        used_leaves = self._leaf_count - self._tree(found).leaves.count(0)
+        leaves = await self._differing_leaves(found) if used_leaves else list(range(self._leaf_count))
+        # A scan is the fastest way to fill a replica that lacks most records.
+        lacks_most = len(leaves) > 2 * used_leaves and (found.is_transfer or not used_leaves)
+        keys = None if lacks_most else await self._differing_keys(found, leaves)
+        every_leaf = lacks_most and found.is_transfer
         after, limit = b"", b""
         if self._bucket:
             after, limit = bounds_of_bucket(found.partition, self._bucket)
         keys_max = EXCHANGE_KEYS_MAX
-        while leaves or every_leaf:
-            after, used = await self._reconcile(found, leaves, after, limit, keys_max)
+        while leaves and keys != []:
+            after, used = await self._reconcile(found, [] if every_leaf else leaves, keys, after, limit, keys_max)
             # The peer's reply had room for only `used` of the listed keys. List at most twice as many next time, to
             # avoid scanning keys in vain.
-            if found.is_transfer:
+            if found.is_transfer or keys:
                 keys_max = min(EXCHANGE_KEYS_MAX, max(LISTED_KEYS_MIN, 2 * used))
             if after == limit:
                 break
@@ -304,8 +305,43 @@ class Exchange:
             above, nodes = width, [number for number in asked if number in differing]
         return nodes
 
+    async def _differing_keys(self, found: PartitionFigures, leaves: list[int]) -> list[bytes] | None:
+        """All keys that differ in `leaves`, in order, or None if only a scan can find them."""
+        if not self._storage.peers_keep_journals():
+            return None
+        keys: list[bytes] = []
+        for first in range(0, len(leaves), EXCHANGE_LEAVES_MAX):
+            unexplained = leaves[first : first + EXCHANGE_LEAVES_MAX]
+            for depth in DEPTHS:
+                if unexplained:
+                    unexplained = await self._explain(found, unexplained, depth, keys)
+            if unexplained:
+                return None
+        return sorted(keys)
+
+    async def _explain(self, found: PartitionFigures, leaves: list[int], depth: int, keys: list[bytes]) -> list[int]:
+        """Add the differing keys of each leaf to `keys`, if all of them are recent. Returns the other leaves."""
+        changes = RecentChanges(self._parts, found.n, found.partition, leaves)
+        latest = await changes.latest_keys(depth)
+        reply = await self._ask(RecentKeysReply, RecentKeys, found.n, found.partition, leaves, depth, latest)
+        theirs = dict(reply.entries)
+        self.figures.payload_bytes += sum(map(len, [*latest, *theirs])) + _NUMBER_BYTES * (len(theirs) + len(leaves))
+        mine, remainders = await changes.split_leaves(list(theirs)) or ({}, [])
+        self._check_still_on()
+        explained = {
+            leaf for leaf, own, peers in zip(leaves, remainders, reply.remainders, strict=False) if own == peers
+        }
+        keys += [key for key in mine if mine[key] != theirs[key] and leaf_of(key, self._leaf_count) in explained]
+        return [leaf for leaf in leaves if leaf not in explained]
+
     async def _reconcile(
-        self, found: PartitionFigures, leaves: list[int], after: bytes, limit: bytes, keys_max: int
+        self,
+        found: PartitionFigures,
+        leaves: list[int],
+        keys: list[bytes] | None,
+        after: bytes,
+        limit: bytes,
+        keys_max: int,
     ) -> tuple[bytes, int]:
         """Repair the next range of keys after `after`. Returns the range's end, and how many local keys were in it."""
         entries: list[Entry] = []
@@ -315,11 +351,12 @@ class Exchange:
             return len(entries) < keys_max
 
         scan = LeafScan(self._parts, found.n, found.partition, leaves, found.is_transfer)
-        try:
-            upto = await scan.go_through(after, limit, see)
-        except StorageError as error:
-            raise _ExchangeGivenUp(f"this node's disk: {error}") from error
-        request = FillKeys if found.is_transfer else LeafKeys
+        if keys is not None:
+            keys = [key for key in keys if after < key and (not limit or key <= limit)]
+            if len(keys) > keys_max:
+                keys, limit = keys[:keys_max], keys[keys_max - 1]
+        upto = await scan.go_through(after, limit, see, keys)
+        request = partial(ChosenKeys, keys=keys) if keys is not None else FillKeys if found.is_transfer else LeafKeys
         reply = await self._ask(LeafKeysReply, request, found.n, found.partition, leaves, after, upto, entries)
         inside = reply.covered.startswith(found.partition.to_bytes(2, "big"))
         if reply.covered and (not inside or reply.covered <= after or (upto and reply.covered > upto)):
@@ -374,20 +411,17 @@ class Exchange:
         while keys:
             count = min(len(keys), EXCHANGE_WRITES_IN_FLIGHT_MAX)
             await admission(self._ports, self._load.background, -(-count // EXCHANGE_RECORDS_PER_OPERATION))
+            await self._storage.cold_reads.records(keys[:count])
             self._check_still_on()
             batch: list[Wait[Any]] = []
             size_bytes = 0
-            try:
-                # Flush first, so that the peer never gets a write that a crash of this node could undo.
-                self._storage.commits.flush()
-                while keys and len(batch) < EXCHANGE_WRITES_IN_FLIGHT_MAX and size_bytes < EXCHANGE_BYTES_MAX:
-                    key = keys.pop(0)
-                    body = self._body_to_send(found, key, received)
-                    if body:
-                        batch.append(self._request(Write, key, body, self._view.bucket_of(key).flags))
-                        size_bytes += len(key) + len(body)
-            except StorageError as error:
-                raise _ExchangeGivenUp(f"this node's disk: {error}") from error
+            # Flush first, so that the peer never gets a write that a crash of this node could undo.
+            self._storage.commits.flush()
+            while count and size_bytes < EXCHANGE_BYTES_MAX:
+                key, count = keys.pop(0), count - 1
+                if body := self._body_to_send(found, key, received):
+                    batch.append(self._request(Write, key, body, self._view.bucket_of(key).flags))
+                    size_bytes += len(key) + len(body)
             accepted = [isinstance(one, WriteReply) and one.status == Status.OK for one in await together(batch)]
             found.sent += sum(accepted)
             self.figures.sent += sum(accepted)

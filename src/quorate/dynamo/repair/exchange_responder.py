@@ -7,7 +7,8 @@ more than one partition, or reply with more than `EXCHANGE_BYTES_MAX` and one re
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from typing import Any
 
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.limits import (
@@ -23,22 +24,26 @@ from quorate.base.limits import (
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.repair.leaf_scan import LeafScan
 from quorate.dynamo.repair.messages import (
+    ChosenKeys,
     FillKeys,
     LeafKeys,
     LeafKeysReply,
+    RecentKeys,
+    RecentKeysReply,
     TreeRoots,
     TreeRootsReply,
     TreeSums,
     TreeSumsReply,
 )
+from quorate.dynamo.repair.recent_changes import RecentChanges
 from quorate.dynamo.repair.reconcile import Comparison, check_listing
 from quorate.dynamo.store.merkle import widths
-from quorate.net.messages import Status
+from quorate.net.messages import PeerReply, Status
 from quorate.net.waits import admission, run
 
 log = logging.getLogger(__name__)
 
-_Question = TreeRoots | TreeSums | LeafKeys | FillKeys
+_Question = TreeRoots | TreeSums | LeafKeys | FillKeys | RecentKeys
 
 
 class ExchangeResponder:
@@ -58,9 +63,11 @@ class ExchangeResponder:
         self._is_incomplete = is_incomplete
         self._answering = 0
         dispatch = parts.peers.dispatch
-        dispatch.register({TreeRoots: self.on_tree_roots, TreeSums: self.on_tree_sums})
-        dispatch.register(dict.fromkeys((LeafKeys, FillKeys), self.on_leaf_keys))
-        dispatch.register(dict.fromkeys((TreeRootsReply, TreeSumsReply, LeafKeysReply), dispatch.on_reply))
+        dispatch.register({TreeRoots: self.on_tree_roots, TreeSums: self.on_tree_sums, RecentKeys: self.on_recent_keys})
+        dispatch.register(dict.fromkeys((LeafKeys, FillKeys, ChosenKeys), self.on_leaf_keys))
+        dispatch.register(
+            dict.fromkeys((TreeRootsReply, TreeSumsReply, LeafKeysReply, RecentKeysReply), dispatch.on_reply)
+        )
 
     def on_tree_roots(self, member: int, message: TreeRoots, age_ms: float) -> None:
         if self._expired(message, age_ms):
@@ -108,6 +115,21 @@ class ExchangeResponder:
         check_listing(message.entries, message.after, message.upto)
         if len(message.entries) > EXCHANGE_KEYS_MAX:
             raise PeerError(f"a peer listed {len(message.entries)} keys at once; {EXCHANGE_KEYS_MAX} are allowed")
+        if (status := self._refusal_to_read(message)) == Status.OK:
+            self._answer(member, self._compare(message))
+        else:
+            self._ports.transport.send(member, LeafKeysReply(message.id, status, [], [], b""))
+
+    def on_recent_keys(self, member: int, message: RecentKeys, age_ms: float) -> None:
+        if self._expired(message, age_ms):
+            return
+        _check_numbers(message.leaves, self._storage.trees.leaf_count)
+        if (status := self._refusal_to_read(message)) == Status.OK:
+            self._answer(member, self._list_recent(message))
+        else:
+            self._ports.transport.send(member, RecentKeysReply(message.id, status, [], []))
+
+    def _refusal_to_read(self, message: LeafKeys | FillKeys | RecentKeys) -> Status:
         status = self._refusal(message)
         if status == Status.OK and not self._is_replica(message.n, message.partition):
             status = Status.NOT_REPLICA
@@ -115,16 +137,25 @@ class ExchangeResponder:
             status = Status.NOT_READY
         if status == Status.OK and self._answering >= EXCHANGE_ANSWERS_MAX:
             status = Status.OVERLOADED
-        if status != Status.OK:
-            self._ports.transport.send(member, LeafKeysReply(message.id, status, [], [], b""))
-            return
+        return status
+
+    def _answer(self, member: int, work: Coroutine[Any, Any, PeerReply]) -> None:
         self._answering += 1
 
-        def done(reply: LeafKeysReply) -> None:
+        def done(reply: PeerReply) -> None:
             self._answering -= 1
             self._ports.transport.send(member, reply)
 
-        run(self._compare(message), done)
+        run(work, done)
+
+    async def _list_recent(self, message: RecentKeys) -> RecentKeysReply:
+        changes = RecentChanges(self._parts, message.n, message.partition, message.leaves)
+        try:
+            split = await changes.split_leaves(message.keys + await changes.latest_keys(message.depth))
+        except StorageError:
+            return RecentKeysReply(message.id, Status.FENCED, [], [])
+        digests, remainders = split or ({}, [])
+        return RecentKeysReply(message.id, Status.OK, list(digests.items()), remainders)
 
     async def _compare(self, message: LeafKeys | FillKeys) -> LeafKeysReply:
         """Compare this node's records in the range with the peer's list, until the reply is full."""
@@ -150,8 +181,9 @@ class ExchangeResponder:
             return size_bytes < bytes_max and len(records) < count_max
 
         scan = LeafScan(self._parts, message.n, message.partition, message.leaves, is_transfer)
+        keys = message.keys if isinstance(message, ChosenKeys) else None
         try:
-            covered = await scan.go_through(message.after, message.upto, see)
+            covered = await scan.go_through(message.after, message.upto, see, keys)
         except StorageError:
             return LeafKeysReply(message.id, Status.FENCED, [], [], b"")
         if is_transfer:

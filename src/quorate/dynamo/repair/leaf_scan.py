@@ -1,19 +1,20 @@
 """Scans the records in some leaves of a Merkle tree. Both nodes of an anti-entropy exchange use it.
 
-A leaf's keys are spread over its partition, so the whole partition is read, one chunk in each iteration of the event
-loop. A damaged record is reported and counts as absent, so that the peer sends its copy.
+A leaf's keys are spread over its partition. So unless the keys that differ are known (`recent_changes`), the whole
+partition is read, in slices. A damaged record is reported and counts as absent, so that the peer sends its copy.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Final
 
 from quorate.base.errors import DamagedRecord
 from quorate.base.keyspace import is_storage_key
 from quorate.base.limits import (
+    BLOCK_BYTES_MAX,
     BLOCK_RECORDS_MAX,
     EXCHANGE_SCANNED_RECORDS_MAX,
-    SCAN_CHUNK_BYTES,
     SCAN_CHUNK_RECORDS,
     SCAN_RECORDS_PER_OPERATION,
 )
@@ -23,6 +24,11 @@ from quorate.dynamo.repair.reconcile import range_of_partition
 from quorate.dynamo.store.merkle import leaf_of
 from quorate.net.waits import admission, pause
 from quorate.storage.envelope import unpack
+from quorate.storage.scans import Cursor
+
+_SCAN_MS_MAX: Final = 2_000
+"""A scan of a slow disk ends after this time, well before the request for it times out."""
+_LOOKED_UP_KEYS: Final = 8
 
 See = Callable[[bytes, int, bytes], bool]
 """Called with (storage key, digest, encoded record) of each record in key order. Returns False to end the scan."""
@@ -42,55 +48,69 @@ class LeafScan:
         self._is_transfer = is_transfer
         self._leaves = frozenset(leaves) if leaves or not is_transfer else None
 
-    async def go_through(self, after: bytes, upto: bytes, see: See) -> bytes:
-        """Pass the records with `after` < key ≤ `upto` to `see`. An empty `upto` means the partition's end.
+    async def go_through(self, after: bytes, upto: bytes, see: See, keys: list[bytes] | None = None) -> bytes:
+        """Pass the records with `after` < key ≤ `upto` to `see`, or only those of `keys`. An empty `upto` means the
+        partition's end.
 
         Returns `upto` if the range is complete, and otherwise the last key read: the scan ends early when `see` returns
-        False, and after `EXCHANGE_SCANNED_RECORDS_MAX` records. Raises `StorageError`.
+        False, and when it has reached its limit of records or time. Raises `StorageError`.
         """
-        looked_at = 0
-        while looked_at < EXCHANGE_SCANNED_RECORDS_MAX:
+        start, end = range_of_partition(self._partition)
+        start, end = after + b"\x00" if after else start, upto + b"\x00" if upto else end
+        if keys is None:
+            return await self._scan(Cursor(self._ports.engine, Space.DATA, start, end), see) or upto
+        return await self._look_up(sorted(key for key in keys if start <= key < end), see) or upto
+
+    async def _scan(self, cursor: Cursor, see: See) -> bytes:
+        """Returns the key at which the scan has ended early, or b""."""
+        count, deadline_ms = 0, self._ports.clock.monotonic_ms() + _SCAN_MS_MAX
+        while True:
             if self._is_transfer:
                 await self._load.transfers.step()
-            count, last, more = self._chunk(after, upto, see)
+            if not count:
+                self._storage.commits.flush()
+            rows = cursor.read(BLOCK_RECORDS_MAX if self._is_transfer else SCAN_CHUNK_RECORDS, BLOCK_BYTES_MAX)
+            last = self._pass_on(rows, see)
+            count += len(rows)
             if not self._is_transfer:
-                await admission(self._ports, self._load.background, 1 + count // SCAN_RECORDS_PER_OPERATION)
-            if not last:
-                return upto
-            looked_at += count
-            after = last
-            if not more:
-                break
-            if not self._is_transfer:
-                await pause(self._ports, 0)
-        return after
+                await admission(self._ports, self._load.background, 1 + len(rows) // SCAN_RECORDS_PER_OPERATION)
+            if cursor.rest_ms or not (self._is_transfer or last or cursor.is_done):
+                await pause(self._ports, cursor.rest_ms)
+            if last or cursor.is_done:
+                return last
+            if count >= EXCHANGE_SCANNED_RECORDS_MAX or self._ports.clock.monotonic_ms() >= deadline_ms:
+                return rows[-1][0]
 
-    def _chunk(self, after: bytes, upto: bytes, see: See) -> tuple[int, bytes, bool]:
-        """Read one chunk. Returns the record count, the last key (empty at the end), and whether `see` wants more."""
-        start, end = range_of_partition(self._partition)
-        self._storage.commits.flush()
+    async def _look_up(self, keys: list[bytes], see: See) -> bytes:
+        """Like `_scan`, for single keys."""
+        for first in range(0, len(keys), _LOOKED_UP_KEYS):
+            if first:
+                await pause(self._ports, 0)
+            chunk = keys[first : first + _LOOKED_UP_KEYS]
+            await self._storage.cold_reads.rows(Space.DATA, chunk)
+            self._storage.commits.flush()
+            rows = zip(chunk, self._ports.engine.get_many(Space.DATA, chunk), strict=True)
+            if last := self._pass_on([(key, stored) for key, stored in rows if stored is not None], see):
+                return last
+        return b""
+
+    def _pass_on(self, rows: list[tuple[bytes, bytes]], see: See) -> bytes:
+        """Pass the records of the leaves to `see`. Returns the key after which it wants no more, or b""."""
         leaves, leaf_count = self._leaves, self._storage.trees.leaf_count
-        count_max = BLOCK_RECORDS_MAX if self._is_transfer else SCAN_CHUNK_RECORDS
-        count = size_bytes = 0
         prefix, is_compared = b"", False
-        for key, stored in self._ports.engine.scan(
-            Space.DATA, after + b"\x00" if after else start, upto + b"\x00" if upto else end
-        ):
-            count += 1
-            size_bytes += len(stored)
+        for key, stored in rows:
             if not (prefix and key.startswith(prefix)):
                 prefix, is_compared = self._bucket_of(key)
             if is_compared and (leaves is None or leaf_of(key, leaf_count) in leaves):
                 try:
                     digest, _, body = unpack(key, stored)
                 except DamagedRecord:
-                    self._storage.records.on_damaged(key)
+                    if self._storage.commits.get(key) == stored:  # The row is from a snapshot.
+                        self._storage.records.on_damaged(key)
                 else:
                     if not see(key, digest, body):
-                        return count, key, False
-            if count >= count_max or size_bytes >= SCAN_CHUNK_BYTES:
-                return count, key, True
-        return count, b"", True
+                        return key
+        return b""
 
     def _bucket_of(self, key: bytes) -> tuple[bytes, bool]:
         """Return the key's prefix up to its bucket name (empty if malformed), and whether this tree covers that

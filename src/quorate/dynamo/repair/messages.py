@@ -9,7 +9,7 @@ from typing import Annotated, Final
 from msgspec import Meta
 
 from quorate.base.errors import PeerError
-from quorate.base.limits import BLOCK_RECORDS_MAX, EXCHANGE_KEYS_MAX
+from quorate.base.limits import BLOCK_RECORDS_MAX, EXCHANGE_KEYS_MAX, EXCHANGE_LEAVES_MAX, JOURNAL_SEGMENTS_MAX
 from quorate.base.ranges import Body, Bound, Count, Hash, Partition, Partitions, Small, StorageKey, Sums
 from quorate.net.checks import Checks
 from quorate.net.messages import LIGHT_BYTES, PeerReply, PeerRequest
@@ -116,6 +116,43 @@ class FillKeys(PeerRequest, frozen=True, tag=170):
 
     def check(self, checks: Checks) -> None:
         _check_range(self, checks)
+
+
+class ChosenKeys(LeafKeys, frozen=True, tag=236):
+    """A `LeafKeys` that compares only `keys`, so the peer need not scan the range."""
+
+    keys: Annotated[list[StorageKey], Meta(max_length=EXCHANGE_KEYS_MAX)]
+
+    def check(self, checks: Checks) -> None:
+        _check_range(self, checks)
+        checks.keys(self.keys)
+
+
+class RecentKeysReply(PeerReply, frozen=True, tag=238):
+    """Has the peer's digests of both nodes' recent keys, and the sum of its other records in each leaf."""
+
+    entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=EXCHANGE_KEYS_MAX)]
+    remainders: Annotated[list[Hash], Meta(max_length=EXCHANGE_LEAVES_MAX)]
+    """Empty if the peer's tree is being rebuilt."""
+
+    def check(self, checks: Checks) -> None:
+        checks.keys([key for key, _ in self.entries])
+
+
+class RecentKeys(PeerRequest, frozen=True, tag=237):
+    """Lists up to `depth` keys that the sender has changed last in each of `leaves` (`recent_changes`)."""
+
+    n: Count
+    partition: Partition
+    leaves: Annotated[list[Partition], Meta(max_length=EXCHANGE_LEAVES_MAX)]
+    depth: Annotated[int, Meta(ge=1, le=JOURNAL_SEGMENTS_MAX)]
+    keys: Annotated[list[StorageKey], Meta(max_length=EXCHANGE_KEYS_MAX)]
+
+    replies = (RecentKeysReply,)
+
+    def check(self, checks: Checks) -> None:
+        checks.partitions([self.partition])
+        checks.keys(self.keys)
 
 
 def _check_range(message: LeafKeys | FillKeys, checks: Checks) -> None:

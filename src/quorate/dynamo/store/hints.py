@@ -6,21 +6,30 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
+
+import msgspec
 
 from quorate.base.errors import DamagedRecord, Overloaded
 from quorate.base.keyspace import prefix_end
-from quorate.base.limits import EXCHANGE_RECORD_BYTES_MAX, HINTS_BYTES_IN_FLIGHT_MAX
+from quorate.base.limits import EXCHANGE_RECORD_BYTES_MAX, HINTS_BYTES_IN_FLIGHT_MAX, MIB
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.dynamo.store.hint import Hint, hint_key, pack_hint, record_of, split_hint_key, unpack_hint
+from quorate.dynamo.store.journal import PREFIX, has_whole_batches
 from quorate.dynamo.versions.actor import remembers
 from quorate.dynamo.versions.record import Actor, Record, encode_record, record_of_peer
 from quorate.dynamo.versions.values import Values
 from quorate.dynamo.write_flags import FLAG_FSYNC, FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.storage.commit_queue import CommitQueue, no_waiter
+from quorate.storage.documents import load_whole, sealed
 
 log = logging.getLogger(__name__)
+
+_SCANNED_BYTES_MAX: Final = MIB
+"""A start counts up to this many bytes of hints. With more, their totals are stored."""
+_TOTALS_KEY: Final = PREFIX + b"hints"
+"""The totals share the journal's prefix, so that a rollback discards them too."""
 
 
 @dataclass
@@ -37,7 +46,7 @@ class DecodedHint(NamedTuple):
 
 
 class HintStore:
-    """Holds at most one hint for each replica and key. It sums their sizes at startup to enforce the byte limit."""
+    """Holds at most one hint for each replica and key."""
 
     def __init__(self, ports: Ports, commits: CommitQueue, values: Values) -> None:
         self._ports = ports
@@ -49,8 +58,19 @@ class HintStore:
         self.in_memory: Counter[bytes] = Counter()
         """The keys of writes that this node is resending from memory, without a stored hint. `holds` is true for them
         too."""
-        for stored_key, stored in ports.engine.scan(Space.HINTS, b"", b"\xff\xff\xff"):
-            self._add(split_hint_key(stored_key)[0], 1, len(stored_key) + len(stored))
+        self._has_saved_totals = False
+        self._load_totals()
+
+    def _load_totals(self) -> None:
+        engine = self._ports.engine
+        saved = load_whole(engine, _TOTALS_KEY)
+        self._has_saved_totals = saved is not None
+        if saved is not None and has_whole_batches(engine):
+            for replica, hints, size_bytes in msgspec.msgpack.decode(saved):
+                self._count(replica, hints, size_bytes)
+        else:
+            for stored_key, stored in engine.bulk_scan(Space.HINTS, b"", b"\xff\xff\xff"):
+                self._count(split_hint_key(stored_key)[0], 1, len(stored_key) + len(stored))
 
     def keep(
         self,
@@ -179,6 +199,16 @@ class HintStore:
             return None, size_bytes
 
     def _add(self, replica: int, hints: int, size_bytes: int) -> None:
+        """Count a change of the hints. The caller queues it in the same batch."""
+        self._count(replica, hints, size_bytes)
+        if self.size_bytes > _SCANNED_BYTES_MAX:
+            totals = [(number, backlog.hints, backlog.size_bytes) for number, backlog in self.by_replica.items()]
+            self._commits.put_meta(_TOTALS_KEY, sealed(msgspec.msgpack.encode(totals)))
+        elif self._has_saved_totals:
+            self._commits.put_meta(_TOTALS_KEY, None)
+        self._has_saved_totals = self.size_bytes > _SCANNED_BYTES_MAX
+
+    def _count(self, replica: int, hints: int, size_bytes: int) -> None:
         backlog = self.by_replica.get(replica)
         if backlog is None:
             backlog = self.by_replica[replica] = Backlog(self._ports.clock.monotonic_ms())

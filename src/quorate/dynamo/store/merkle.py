@@ -80,6 +80,9 @@ class Forest:
         tree.root = self.roots[partition]
         return tree
 
+    def leaf(self, partition: int, leaf: int) -> int:
+        return self._leaves[partition << self._shift | leaf]
+
     def leaves(self, partition: int) -> array[int]:
         """A copy of the leaves of a partition."""
         start = partition * self.leaf_count

@@ -1,6 +1,6 @@
 """Keeps this node's Merkle trees exact on every write, and rebuilds them when they may not be.
 
-A partition is not *ready* after an unclean stop or damage. Its trees are then emptied, and a background *walk* over its
+A partition is not *ready* after damage to it or its saved trees. Its trees are then emptied, and a *walk* over its
 records fills them again. A concurrent write updates a tree only if the walk has passed its key. A damaged record counts
 as absent, but its digest is unknown and cannot be taken out of the tree, so finding one causes a rebuild.
 
@@ -27,16 +27,19 @@ from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.schemes import Scheme
 from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.store.journal import Journal
 from quorate.dynamo.store.merkle import Forest, HashTree, leaves_per_partition
 from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.envelope import unpack
 from quorate.storage.record_cache import RecordCache
+from quorate.storage.scans import Slice
 
 log: Final = logging.getLogger(__name__)
 
 TOKENS_PER_STEP_MAX: Final = 4
 STEP_BYTES_MAX: Final = 4 * MIB
 """A step of the rebuild ends after this many bytes, but reads at least one record."""
+_READ_AHEAD_BYTES: Final = MIB // 4
 STEP_PARTITIONS_MAX: Final = 16
 MOVED_BUCKETS_MAX: Final = 64
 MOVED_RECORDS_MAX: Final = 1_000
@@ -80,7 +83,7 @@ class Trees:
         self.default_scheme, self.special = self._schemes()
         """`default_scheme` applies to most buckets. `special` maps each of the others to its own scheme."""
         self.forests: dict[Scheme, Forest] = {}
-        self.are_saved = False
+        self.journal = Journal(ports.engine, commits, self.partitions, ports.options.journal_bytes_max)
         self._take_shape({})
 
     # --- queries ---
@@ -139,7 +142,9 @@ class Trees:
         if unhashed is None and not self._ports.engine.report.fresh:
             self.rebuild_all()
             return
-        self._unhashed = dict.fromkeys(unhashed or [], b"")
+        self._unhashed = {}
+        for partition in unhashed or []:
+            self._discard(partition)
         self._walk_soon()
 
     def inexact_partitions(self) -> list[int]:
@@ -203,7 +208,8 @@ class Trees:
         self._moving = dict.fromkeys(held)
         for partition in unfinished if len(self._moved) <= MOVED_BUCKETS_MAX else [*unfinished, *held]:
             self._discard(partition)
-        self._walk_soon()
+        self.journal.is_unsaved = [True] * self.partitions
+        self._task.wake()
 
     # --- schemes and updates ---
 
@@ -231,7 +237,7 @@ class Trees:
     def update(self, key: bytes, delta: int) -> None:
         """Call this whenever a record changes. `delta` is its old digest XOR its new one, with 0 for an absent or
         damaged record."""
-        assert not self.are_saved, "nothing is written after the hash trees were saved"
+        self.journal.add(key, delta)
         if self.special or self._unhashed or self._moving or self._damaged:
             self._update_with_care(key, delta)
         else:
@@ -259,6 +265,7 @@ class Trees:
             forest.clear(partition)
         self._moving.pop(partition, None)
         self._unhashed[partition] = b""
+        self.journal.invalidate(partition)
 
     # --- the walk ---
 
@@ -278,23 +285,27 @@ class Trees:
             granted = self._background.take(TOKENS_PER_STEP_MAX, self._ports.clock.monotonic_ms())
         if granted == 0:
             return self._background.delay_ms()
+        time = Slice(self._ports.engine)
         left = limit = granted * SCAN_RECORDS_PER_OPERATION
         for partition in list(islice(self._moving, STEP_PARTITIONS_MAX)):
             left -= self._move(partition)
-            if left <= 0:
+            if left <= 0 or time.is_over():
                 break
         for partition in list(islice(self._unhashed, STEP_PARTITIONS_MAX)):
-            if left <= 0:
+            if left <= 0 or time.is_over():
                 break
-            left -= self._walk_on(partition, left)
+            left -= self._walk_on(partition, left, time)
         self._costly = left < limit
-        return 0.0 if self._unhashed or self._moving else None
+        if self._unhashed or self._moving:
+            return time.rest_ms()
+        self.journal.request_checkpoint()
+        return None
 
-    def _walk_on(self, partition: int, limit: int) -> int:
+    def _walk_on(self, partition: int, limit: int, time: Slice) -> int:
         """Add up to `limit` records of a partition to its trees. Returns their count, or `limit` if more follow."""
         walked = self._unhashed[partition]
         begin = walked + b"\x00" if walked else partition.to_bytes(2, "big")
-        digests, last = self._digests(begin, (partition + 1).to_bytes(2, "big"), limit)
+        digests, last = self._digests(begin, (partition + 1).to_bytes(2, "big"), limit, time)
         for key, digest in digests.items():
             if digest:
                 self.forests[self.scheme_of(key)].update(key, digest)
@@ -302,6 +313,7 @@ class Trees:
             self._unhashed[partition] = last
             return limit
         del self._unhashed[partition]
+        self.journal.is_unsaved[partition] = True
         return len(digests)
 
     def _move(self, partition: int) -> int:
@@ -320,19 +332,24 @@ class Trees:
                 self.forests[holder].update(key, digest)
                 self.forests[self.scheme_of(key)].update(key, digest)
         del self._moving[partition]
+        self.journal.is_unsaved[partition] = True
         return count
 
     def _holds_damaged(self, prefix: bytes) -> bool:
         return any(key.startswith(prefix) for key in self._damaged)
 
-    def _digests(self, begin: bytes, end: bytes, limit: int) -> tuple[dict[bytes, int], bytes]:
+    def _digests(
+        self, begin: bytes, end: bytes, limit: int, time: Slice | None = None
+    ) -> tuple[dict[bytes, int], bytes]:
         """The digests of up to `limit` records by storage key, and the last key read (empty if the range has ended)."""
         digests: dict[bytes, int] = {}
         size_bytes = 0
         last = b""
         upto = end
-        for key, stored in self._ports.engine.scan(Space.DATA, begin, end):
-            if len(digests) >= limit or size_bytes >= STEP_BYTES_MAX:
+        for key, stored in self._ports.engine.bulk_scan(Space.DATA, begin, end):
+            # The seek alone may use up the time, so first take the rows that it has read ahead.
+            is_late = time is not None and size_bytes >= _READ_AHEAD_BYTES and time.is_over()
+            if len(digests) >= limit or size_bytes >= STEP_BYTES_MAX or is_late:
                 upto = last + b"\x00"
                 break
             # Leave out malformed keys, which early releases may have stored. `node.upkeep.tombstones.sweep` reports

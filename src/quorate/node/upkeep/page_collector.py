@@ -25,6 +25,7 @@ from quorate.base.keyspace import prefix_end
 from quorate.base.limits import KIB, PAGES_KEPT_MS, SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space
 from quorate.dynamo.store.hint import hint_key, unpack_hint
+from quorate.dynamo.store.journal import has_whole_batches
 from quorate.dynamo.versions.record_types import Record
 from quorate.net.waits import Wait, admission, pause
 from quorate.node.common.component import Component
@@ -64,7 +65,7 @@ class PageCollector(Component):
         """The bytes that had been written to each key at the last check."""
         self._walk_from, self._walked = PAGES, 0
         self._verified_ms = node.ports.clock.monotonic_ms()
-        self._verifies = node.ports.engine.report.may_have_lost_writes  # A rebuilt store may lack single pages.
+        self._verifies = not has_whole_batches(node.ports.engine)  # A rebuilt store may lack single pages.
         add, store = node.ports.tasks.add, self._store
         self._garbage_task = add("page-garbage", self._follow_writes, progress=lambda: f"keys: {len(store.guards):,}")
         self._walk_task = add("page-check", self._walk, progress=lambda: f"keys checked: {self._walked:,}")

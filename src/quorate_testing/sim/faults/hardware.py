@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from quorate.base.ports import Space
 from quorate.dynamo.store.hint import split_hint_key
-from quorate.replica.saved_trees import PREFIX as TREES
+from quorate.dynamo.store.journal import PREFIX as TREES
 from quorate_testing.sim.faults.kinds import BIT_FLIP
 from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
 
@@ -67,9 +67,9 @@ class HardwareFaults:
         rng, cluster = fault.rng, self._scene.cluster
         who, share, place, bit = rng.random(), rng.random(), rng.random(), rng.below(1 << 20)
         numbers = cluster.present()
-        stopped = [number for number in numbers if self._saved_trees(number)] if share < 0.3 else []
-        if stopped:
-            number = stopped[int(who * len(stopped))]
+        saved = [number for number in numbers if self._saved_trees(number)] if share < 0.15 else []
+        if saved:
+            number = saved[int(who * len(saved))]
             trees = self._saved_trees(number)
             key = trees[int(place * len(trees))]
             cluster.machines[number].disk.flip(key, bit, Space.META)
@@ -88,7 +88,7 @@ class HardwareFaults:
         return f"n{number} {'the hint ' if space == Space.HINTS else ''}{key!r}"
 
     def _saved_trees(self, number: int) -> list[bytes]:
-        """The keys of the documents that a clean stop has left."""
+        """The keys of the trees' checkpoints and journal."""
         return [key for key in self._scene.cluster.machines[number].disk.keys[Space.META] if key.startswith(TREES)]
 
     def _may_damage(self, number: int, stored_key: bytes) -> bool:

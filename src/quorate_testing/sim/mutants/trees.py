@@ -7,10 +7,10 @@ from typing import Any
 from quorate.dynamo.repair.anti_entropy import AntiEntropy
 from quorate.dynamo.repair.blocks import BlockMerge
 from quorate.dynamo.repair.exchange import Exchange
+from quorate.dynamo.store.journal import Journal
 from quorate.dynamo.store.records import RecordStore
 from quorate.dynamo.store.trees import Trees
-from quorate.node import node
-from quorate.replica.saved_trees import load_trees, shape_of
+from quorate.replica.saved_trees import SavedTrees
 from quorate_testing.sim.faults import DAYS, MEMBERSHIP
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -89,23 +89,37 @@ def trees_do_not_hear_of_removals(patches: Patches) -> None:
     "While a hash tree is rebuilt, some writes are counted twice.",
     ("T",),
     SimOptions(seconds=20, faults=("kill", "power")),
-    "trees are rebuilt only after unclean stops",
+    "the hunt rebuilds the trees at each start",
 )
 def the_walk_counts_again_what_writes_have_counted(patches: Patches) -> None:
     def update(self: Any, key: bytes, delta: int) -> None:
         self.forests[self.scheme_of(key)].update(key, delta)
 
     patches.replace(Trees, "_update_with_care", update)
+    patches.replace(SavedTrees, "_load", lambda self, head: self._start_journal())
 
 
 @mutant(
-    "Hash trees from a clean stop are also loaded after a later unclean stop.",
+    "A start loads the checkpoints of the hash trees, but ignores the journal.",
     ("T",),
-    SimOptions(seconds=20, faults=("kill", "restart")),
-    "an unclean stop must follow a clean one",
+    SimOptions(seconds=20, faults=("kill", "power")),
+    "only a crash leaves rows in the journal",
 )
-def trees_on_the_disk_are_always_believed(patches: Patches) -> None:
-    def start_trees(engine: Any, trees: Trees) -> None:
-        trees.start(load_trees(engine, shape_of(trees), trees.forests) or [])
+def the_journal_is_not_replayed(patches: Patches) -> None:
+    patches.replace(SavedTrees, "_replay", lambda self, first_row, next_rows: list(self._journal.replay(first_row)))
 
-    patches.replace(node, "start_trees", start_trees)
+
+@mutant(
+    "A row of the journal is written one batch after its records.",
+    ("T",),
+    SimOptions(seconds=20, faults=("kill", "power")),
+    "a crash must come between the two batches",
+)
+def the_journal_lags_behind_the_records(patches: Patches) -> None:
+    late_rows: dict[Journal, Any] = {}
+
+    def take_row(self: Any) -> Any:
+        row, late_rows[self] = late_rows.get(self), genuine(self)
+        return row
+
+    genuine = patches.replace(Journal, "take_row", take_row)

@@ -39,6 +39,8 @@ def test_replicas_become_alike_by_themselves_and_then_only_roots_move_now_and_th
 @pytest.mark.extended
 def test_each_peer_has_its_turn_and_one_that_returns_comes_first() -> None:
     cluster = SmallCluster(size=4, anti_entropy=True)
+    cluster.world.run(10_000)  # New connections wake exchanges out of turn.
+    cluster.sent.clear()
     cluster.world.run(120_000)
     asked = [target for sender, target, message in cluster.sent if sender == 1 and isinstance(message, TreeRoots)]
     assert all(sorted(asked[place : place + 3]) == [2, 3, 4] for place in range(len(asked) - 2))

@@ -140,6 +140,8 @@ def test_a_partition_is_gone_through_in_turns() -> None:
     def scan(space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         steps.append(0)
         for pair in genuine(space, start, end):
+            if not steps[-1]:
+                cluster.ports[1].call_soon(lambda: steps.append(0))
             steps[-1] += 1
             yield pair
 

@@ -144,32 +144,24 @@ def test_a_fresh_store_is_ready_at_once() -> None:
 # Stops and starts.
 
 
-def test_a_clean_stop_saves_the_trees_and_the_next_start_takes_them_away(bench: Bench) -> None:
-    bench.write(KEYS[0], b"queued when the node stops")
-    bench.node.stop()
-    assert len(bench.documents()) == 2, "one tree that is not empty, and the head"
-    bench.cluster.boot(1)
-    assert bench.trees.ready(1, 1), "without any walk"
-    assert bench.documents() == []
-    assert bench.exact()
+@pytest.mark.parametrize("clean", [True, False])
+def test_trees_are_ready_immediately_after_a_restart(bench: Bench, clean: bool) -> None:
+    for value in (b"second", b"third"):
+        bench.write(KEYS[0], value)
+        bench.run(1)
+        bench.write(KEYS[1], value + b", queued when the node stops")
+        bench.restart(clean)
+        assert bench.trees.ready(1, 1)
+        assert bench.exact()
 
 
-def test_after_a_kill_the_trees_are_made_anew(bench: Bench) -> None:
+def test_a_record_that_replaced_a_damaged_one_counts_once_after_a_crash(bench: Bench) -> None:
+    bench.restart()
+    bench.damage(KEYS[2])
+    bench.write(KEYS[2], b"second")
+    bench.node.storage.commits.flush()
     bench.restart(clean=False)
-    assert not bench.trees.ready(1, 1)
-    assert bench.exact()
-
-
-def test_trees_that_outlived_an_unclean_stop_are_not_believed(bench: Bench) -> None:
-    """The first start after the save writes and is killed; had it not removed them, they would be old."""
-    bench.node.stop()
-    saved = {place: value for place, value in bench.cluster.engines[1].data.items() if place[1].startswith(b"tree:")}
-    bench.cluster.boot(1)
-    bench.write(KEYS[0], b"second")
-    bench.run(1)
-    bench.cluster.engines[1].data.update(saved)
-    bench.restart(clean=False)
-    assert not bench.trees.ready(1, 1)
+    assert bench.trees.ready(0, 1)
     assert bench.exact()
 
 
@@ -187,7 +179,6 @@ def test_a_spoilt_document_costs_a_walk_and_no_more(bench: Bench, index: int, sp
         data[Space.META, key[:-1] + bytes([key[-1] ^ 2])] = value
     bench.cluster.boot(1)
     assert not bench.trees.ready(1, 1)
-    assert bench.documents() == []
     assert bench.exact()
 
 
@@ -212,14 +203,9 @@ def test_damage_that_was_known_at_the_stop_is_looked_at_again(bench: Bench) -> N
     assert bench.exact()
 
 
-def test_nothing_is_written_after_the_trees_are_saved(bench: Bench) -> None:
-    bench.node.stop()
-    with pytest.raises(AssertionError, match="after the hash trees were saved"):
-        bench.write(KEYS[0], b"too late")
-
-
 def test_a_store_that_cannot_take_the_trees_away_takes_no_writes(bench: Bench) -> None:
     bench.node.stop()
+    bench.cluster.engines[1].data[Space.META, b"tree:head"] = b"damaged"
     bench.cluster.engines[1].failure = StorageError("Input/output error")
     bench.cluster.boot(1)
     assert "Input/output error" in bench.node.read_only_mode.reason

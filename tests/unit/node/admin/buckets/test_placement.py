@@ -19,11 +19,9 @@ from quorate.dynamo.ring.buckets import DEFAULTS, PINS, BucketTable
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.schemes import Quorum, changes_nothing, counts_of, pins_of, regions_kept
 from quorate.dynamo.ring.transition import Stage
-from quorate.dynamo.store.merkle import Forest
 from quorate.interface.store import Admin, MembershipChange
 from quorate.metadata.contents import of_value
 from quorate.metadata.placement.create import create_ring
-from quorate.replica.saved_trees import load_trees, save_trees, shape_of
 from quorate.server.cluster.cluster_file import found_cluster
 from quorate.server.configuration import NodeConfiguration
 from tests.unit.membership_cluster import KEYS, MembershipCluster
@@ -123,12 +121,12 @@ def test_the_trees_of_a_pinned_bucket_are_saved_and_loaded() -> None:
     cluster = MembershipCluster(3)
     set_bucket(cluster, b"b", **TOGETHER)
     cluster.stock()
-    engine, trees = cluster.engines[1], cluster.nodes[1].storage.trees
-    save_trees(engine, shape_of(trees), trees.forests, [])
-    loaded = {scheme: Forest(trees.partitions, trees.leaf_count) for scheme in trees.forests}
-    assert load_trees(engine, shape_of(trees), loaded) == []
     scheme = cluster.bucket_view().scheme
-    assert any(loaded[scheme].roots) and loaded[scheme].roots == trees.forests[scheme].roots
+    cluster.nodes[1].stop()
+    roots = cluster.nodes[1].trees.forests[scheme].roots
+    cluster.kill(1)
+    cluster.boot(1)
+    assert any(roots) and cluster.nodes[1].trees.forests[scheme].roots == roots
 
 
 def test_clients_are_sent_to_the_replicas_and_any_node_finds_all_keys() -> None:

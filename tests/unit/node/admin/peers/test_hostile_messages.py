@@ -23,6 +23,7 @@ from quorate.net.waits import run
 from quorate.node.common.introductions.messages import Introduction, StoreState
 from quorate.node.messages import CODEC
 from quorate.node.queries.listing.messages import Scan, ScanPosition
+from quorate.replica.saved_trees import HEAD_KEY
 from quorate.replica.tombstones.messages import HoldsAsk
 from quorate.storage.envelope import digest_of, pack
 from quorate.values.elements.changes import ADD, ASSIGN, RAISE, Change
@@ -146,6 +147,7 @@ def test_a_stored_record_that_cannot_be_read_counts_as_lost() -> None:
     place = next(place for place in cluster.engines[1].data if place[1].endswith(b"\x01bk"))
     cluster.kill(1)
     cluster.engines[1].data[place] = pack(digest_of(place[1], TORN), 0, TORN)
+    del cluster.engines[1].data[Space.META, HEAD_KEY]  # That release kept no journal.
     cluster.come_back(1)
     cluster.world.run(10_000)
     assert cluster.values(1, b"k", r=2) == [b"v"]

@@ -1,0 +1,77 @@
+"""Finds the keys that make two replicas' leaves differ, without a scan of their partition.
+
+The likely ones are those that either replica has changed last (`dynamo.store.journal`). Both read these records, and
+take their digests out of the leaf. If the *remainders* are equal, no other key differs. So a journal that is short,
+stale or damaged can cost a scan, but cannot hide a difference.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from quorate.base.limits import JOURNAL_SEGMENTS_MAX, SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
+from quorate.base.ports import Space
+from quorate.dynamo.parts import Parts
+from quorate.dynamo.store.merkle import leaf_of
+from quorate.net.messages import ABSENT_DIGEST
+from quorate.net.waits import admission, pause
+
+DEPTHS: Final = (1, 4, JOURNAL_SEGMENTS_MAX)
+"""How far each attempt looks back: at most this many segments of the journal, and this many keys of each leaf."""
+_STEP_KEYS: Final = 4_096
+
+
+class RecentChanges:
+    """One replica's side of the search in some `leaves` of a tree. Both methods raise `StorageError`."""
+
+    def __init__(self, parts: Parts, n: int, partition: int, leaves: Sequence[int]) -> None:
+        self._ports, self._load, self._storage = parts.ports, parts.load, parts.storage
+        self._trees = parts.storage.trees
+        self._n, self._partition, self._leaves = n, partition, leaves
+
+    async def latest_keys(self, depth: int) -> list[bytes]:
+        """Up to `depth` keys of each leaf that this node has changed last."""
+        journal = self._trees.journal
+        found: dict[int, dict[bytes, None]] = {leaf: {} for leaf in self._leaves}
+        rows = journal.segment_rows(self._partition, depth)
+        await self._sort_into(found, journal.keys[self._partition][::-1], depth)
+        for row in rows:
+            if any(len(keys) < depth for keys in found.values()):
+                await self._storage.cold_reads.rows(Space.META, [row])
+                await self._sort_into(found, journal.read_segment(row)[::-1], depth)
+        return [key for keys in found.values() for key in keys]
+
+    async def split_leaves(self, keys: list[bytes]) -> tuple[dict[bytes, int], list[int]] | None:
+        """The digests of `keys`, and the remainder of each leaf without them. None if the tree is not ready."""
+        by_leaf: dict[int, dict[bytes, None]] = {leaf: {} for leaf in self._leaves}
+        await self._sort_into(by_leaf, keys, 2 * DEPTHS[-1])
+        await admission(self._ports, self._load.background, 1 + len(keys) // SCAN_RECORDS_PER_OPERATION)
+        digests, remainders, size_bytes = {}, [], 0
+        for leaf, leaf_keys in by_leaf.items():
+            if size_bytes >= SCAN_CHUNK_BYTES:
+                size_bytes = 0
+                await pause(self._ports, 0)
+            await self._storage.cold_reads.rows(Space.DATA, list(leaf_keys))
+            # No write may come between the reads of the records and of their leaf.
+            records = self._storage.records.read_many(list(leaf_keys))
+            if not self._trees.ready(self._partition, self._n):
+                return None
+            remainder = self._trees.forests[self._n].leaf(self._partition, leaf)
+            for key, stored in zip(leaf_keys, records, strict=True):
+                digests[key] = ABSENT_DIGEST if stored is None else stored[0]
+                if stored is not None:
+                    remainder ^= stored[0]
+                    size_bytes += len(stored[2])
+            remainders.append(remainder)
+        return digests, remainders
+
+    async def _sort_into(self, by_leaf: dict[int, dict[bytes, None]], keys: list[bytes], keys_max: int) -> None:
+        """Add each of `keys` that belongs to one of the leaves, until that leaf has `keys_max`."""
+        trees, prefix = self._trees, self._partition.to_bytes(2, "big")
+        for count, key in enumerate(keys, 1):
+            held = by_leaf.get(leaf_of(key, trees.leaf_count))
+            if held is not None and len(held) < keys_max and key.startswith(prefix) and trees.scheme_of(key) == self._n:
+                held[key] = None
+            if not count % _STEP_KEYS:
+                await pause(self._ports, 0)

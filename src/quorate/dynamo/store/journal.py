@@ -1,0 +1,137 @@
+"""The journal of changes to the hash trees. It spares both a start and a repair from reading all records.
+
+Each commit batch has one more row, with its keys and the changes of their digests. A start replays these rows onto the
+last checkpoint of the trees (`replica.saved_trees`). A checkpoint deletes the rows, but keeps each partition's keys in
+*segments*, where anti-entropy looks for recent changes (`dynamo.repair.recent_changes`). Those keys are only hints.
+
+Quorate 0.11 writes no journal, but deletes all rows under `PREFIX` when it starts. So a rollback leaves nothing stale.
+
+Rejected: a row with the digest of each key, ordered by leaf. It would also find old differences, but doubles writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+import msgspec
+from xxhash import xxh3_64_digest
+
+from quorate.base.errors import DamagedRecord
+from quorate.base.keyspace import prefix_end
+from quorate.base.limits import JOURNAL_SEGMENTS_MAX
+from quorate.base.ports import Engine, Space, Witness, WriteOperation
+from quorate.storage.commit_queue import CommitQueue
+from quorate.storage.documents import opened, sealed
+
+PREFIX: Final = b"tree:"
+ROWS: Final = b"tree:j"
+_ROW_OVERHEAD_BYTES: Final = 128
+"""Replaying a row takes about as long as replaying this many more bytes."""
+_META: Final = Space.META
+_encode: Final[Callable[[Any], bytes]] = msgspec.msgpack.Encoder().encode
+_checksum: Final[Callable[[bytes], bytes]] = xxh3_64_digest
+
+
+def row_key(number: int) -> bytes:
+    return ROWS + number.to_bytes(8, "big")
+
+
+def checkpoint_key(partition: int) -> bytes:
+    return PREFIX + b"p" + partition.to_bytes(2, "big")
+
+
+def _segment_key(partition: int, number: int) -> bytes:
+    return PREFIX + b"k" + partition.to_bytes(2, "big") + bytes([number % JOURNAL_SEGMENTS_MAX])
+
+
+def has_whole_batches(engine: Engine) -> bool:
+    """False if the store may have been salvaged after damage. Unlike a crash, that can lose part of a batch."""
+    return engine.report.clean or engine.report.witness != Witness.DISAGREES
+
+
+class Journal:
+    """Collects the changes of each batch, and remembers which keys of each partition have changed recently."""
+
+    def __init__(self, engine: Engine, commits: CommitQueue, partitions: int, bytes_max: int) -> None:
+        self._engine = engine
+        self._commits = commits
+        self.bytes_max = bytes_max
+        self.size_bytes = 0
+        """The size of the rows since the last checkpoint began."""
+        self.number = 0
+        """The number of the next row."""
+        self._changes: list[object] = []
+        """The content of the next row: keys alternate with the changes of their digests."""
+        self.keys: list[list[bytes]] = [[] for _ in range(partitions)]
+        """For each partition, the changed keys that are in no segment yet, oldest first."""
+        self.segments = [0] * partitions
+        """How many segments each partition has ever had."""
+        self.is_unsaved = [False] * partitions
+        """True for each partition whose trees differ from their checkpoint."""
+        self._request_checkpoint: Callable[[], None] | None = None
+
+    def start(self, request_checkpoint: Callable[[], None]) -> None:
+        """Add a row to each batch from now on. A node that makes no checkpoints never calls this."""
+        self._request_checkpoint = request_checkpoint
+        self._commits.journal_row = self.take_row
+
+    def add(self, key: bytes, delta: int) -> None:
+        partition = key[0] << 8 | key[1]
+        self.is_unsaved[partition] = True
+        if self._request_checkpoint is not None:
+            self.keys[partition].append(key)
+            self._changes.append(key)
+            self._changes.append(delta)
+
+    def take_row(self) -> WriteOperation | None:
+        """The row of all changes since the last one. It must be written in the same batch as their records."""
+        if not self._changes:
+            return None
+        changes, self._changes = _encode(self._changes), []
+        self.number += 1
+        self.size_bytes += len(changes) + _ROW_OVERHEAD_BYTES
+        if self.size_bytes >= self.bytes_max:
+            self.request_checkpoint()
+        return _META, row_key(self.number - 1), _checksum(changes) + changes  # Like `sealed`, which is not compiled.
+
+    def request_checkpoint(self) -> None:
+        if self._request_checkpoint is not None:
+            self._request_checkpoint()
+
+    def invalidate(self, partition: int) -> None:
+        """Discard a partition's checkpoint with the next batch, because its records have changed in an unknown way."""
+        self._commits.put_meta(checkpoint_key(partition), b"")
+
+    def replay(self, first: int) -> Iterator[list[Any]]:
+        """Yield the changes in each row from number `first` on. Raises `DamagedRecord`, `StorageError`."""
+        self.number = first
+        for key, stored in self._engine.bulk_scan(_META, row_key(first), prefix_end(ROWS)):
+            changes = opened(stored)
+            if changes is None or key != row_key(self.number):
+                raise DamagedRecord(f"row {self.number} of the journal is damaged or missing")
+            self.number += 1
+            self.size_bytes += len(changes) + _ROW_OVERHEAD_BYTES
+            yield msgspec.msgpack.decode(changes)
+
+    # --- Recently changed keys ---
+
+    def compact_keys(self, partition: int) -> None:
+        """Drop a partition's repeated keys. If many remain, move them to a segment, which replaces the oldest one."""
+        keys = list(dict.fromkeys(self.keys[partition][::-1]))[::-1]
+        segment = _encode(keys)
+        if 4 * len(segment) * len(self.keys) >= self.bytes_max and keys:
+            self._commits.put_meta(_segment_key(partition, self.segments[partition]), sealed(segment))
+            self.segments[partition] += 1
+            keys = []
+        self.keys[partition] = keys
+
+    def segment_rows(self, partition: int, count: int) -> list[bytes]:
+        """The rows of a partition's latest `count` segments, newest first."""
+        total = self.segments[partition]
+        return [_segment_key(partition, total - 1 - age) for age in range(min(count, total, JOURNAL_SEGMENTS_MAX))]
+
+    def read_segment(self, row: bytes) -> list[bytes]:
+        """The keys in a segment, oldest first, or none if it is damaged. Raises `StorageError`."""
+        segment = opened(self._commits.get_meta(row) or b"")
+        return [] if segment is None else msgspec.msgpack.decode(segment)

@@ -1,0 +1,187 @@
+"""The journal makes the cost of a start, and of a repair, independent of the size of the store."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+
+import msgspec
+import pytest
+
+from quorate.base.limits import JOURNAL_SEGMENTS_MAX
+from quorate.base.options import NodeOptions
+from quorate.base.ports import Space
+from quorate.dynamo.repair.messages import ChosenKeys, LeafKeys, RecentKeys
+from quorate.dynamo.store.journal import PREFIX, ROWS
+from quorate.dynamo.versions.record import encode_record
+from quorate.storage.documents import sealed
+from tests.unit.exchange_cluster import exchange, held, names, plant, put_raw, record_of, sent, stored_key
+from tests.unit.small_cluster import SmallCluster
+from tests.unit.tree_twin import differing, digests_in
+
+PARTITIONS = 2
+
+
+def filled(keys, size=2, partitions=PARTITIONS, **more):
+    cluster = SmallCluster(size, partitions, NodeOptions(journal_bytes_max=4_096, record_cache_bytes=0), **more)
+    write(cluster, cluster.nodes, names(keys))
+    return cluster
+
+
+def write(cluster, numbers, keys, counter=1):
+    for count, key in enumerate(keys, 1):
+        for number in numbers:
+            plant(cluster, number, key, record_of(b"v", counter=counter))
+        if count % 20 == 0 or count == len(keys):
+            cluster.world.run(1)
+
+
+def count_reads(engine):
+    """Count the rows that `engine` reads from now on, by space."""
+    reads, get, scan = Counter(), engine.get, engine.scan
+
+    def counted_get(space, key):
+        reads[space] += 1
+        return get(space, key)
+
+    def counted_scan(space, *bounds):
+        for row in scan(space, *bounds):
+            reads[space] += 1
+            yield row
+
+    engine.get, engine.scan = counted_get, counted_scan
+    return reads
+
+
+def rows(cluster, prefix):
+    return sorted(place for place in cluster.engines[1].data if place[0] == Space.META and place[1].startswith(prefix))
+
+
+def crash(cluster):
+    cluster.kill(1)
+    cluster.boot(1)
+
+
+def is_exact(cluster):
+    node = cluster.nodes[1]
+    return not node.trees.inexact_partitions() and not differing(node, digests_in(cluster.engines[1]))
+
+
+@pytest.mark.parametrize("keys", [510, pytest.param(5_100, marks=pytest.mark.extended)])
+def test_recovery_from_a_power_failure_reads_no_records(keys):
+    cluster = filled(keys, anti_entropy=True)
+    cluster.world.run(5_000)
+    cluster.kill(1)
+    cluster.engines[1].lose_power()
+    reads = count_reads(cluster.engines[1])
+    cluster.join(1)
+    cluster.run_until(lambda: not cluster.nodes[1].bootstrap.partitions)
+    assert reads[Space.DATA] <= 2, "only to see whether the store is empty"
+    assert reads[Space.META] < 50
+    assert is_exact(cluster)
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.extended
+def test_a_crash_at_any_step_of_a_checkpoint_leaves_exact_trees(seed):
+    cluster, rng = filled(0, size=1, partitions=64), random.Random(seed)
+    for counter in range(1, 150):
+        for key in rng.sample(names(200), 10):
+            plant(cluster, 1, key, record_of(b"v", counter=counter))
+        cluster.world.step()
+        if rng.random() < 0.1:
+            crash(cluster)
+            assert is_exact(cluster)
+
+
+def test_the_journal_stays_bounded():
+    cluster = filled(4_000, size=1)
+    assert len(rows(cluster, ROWS)) < 10
+    assert len(rows(cluster, PREFIX)) < 10 + PARTITIONS * (JOURNAL_SEGMENTS_MAX + 1)
+
+
+@pytest.mark.parametrize("damage", ["damaged row", "missing row", "salvaged store"])
+def test_trees_are_rebuilt_if_the_journal_cannot_be_trusted(damage):
+    cluster = filled(60, size=1)
+    engine, row = cluster.engines[1], rows(cluster, ROWS)[0]
+    if damage == "damaged row":
+        engine.data[row] = engine.data[row][:-1]
+    elif damage == "missing row":
+        del engine.data[row]
+    else:
+        lost = stored_key(cluster, names(1)[0])
+        engine.data = {place: value for place, value in engine.data.items() if place[1] != lost}
+    crash(cluster)
+    cluster.world.run(1_000)
+    assert is_exact(cluster)
+    crash(cluster)
+    assert is_exact(cluster), "the rebuilt trees were saved"
+
+
+@pytest.mark.parametrize("stops_cleanly", [True, False])
+def test_trees_include_the_writes_of_0_11_during_a_rollback(stops_cleanly):
+    cluster = filled(300, size=1, level=10)
+    cluster.kill(1)
+    engine, trees = cluster.engines[1], cluster.nodes[1].trees
+    for place in rows(cluster, b"tree:"):
+        del engine.data[place]
+    put_raw(cluster, 1, b"written by 0.11", encode_record(record_of(b"v")))
+    if stops_cleanly:
+        saved = {b"tree:\0\0\0\1\0%c" % one: trees.forests[1].leaves(one).tobytes() for one in range(PARTITIONS)}
+        saved[b"tree:head"] = msgspec.msgpack.encode([3, [PARTITIONS, trees.leaf_count, 1, {}], PARTITIONS, []])
+        engine.write([(Space.META, row, sealed(document, row)) for row, document in saved.items()])
+        engine.close()
+    cluster.boot(1)
+    assert is_exact(cluster) == stops_cleanly
+    cluster.world.run(1_000)
+    crash(cluster)
+    assert is_exact(cluster)
+
+
+def test_a_start_does_not_read_a_large_backlog_of_hints():
+    cluster = filled(0)
+    cluster.kill(2)
+    hints = cluster.nodes[1].storage.hints
+    for key in names(30):
+        hints.keep(2, stored_key(cluster, key), encode_record(record_of(bytes(50_000))), 0, 0)
+    cluster.world.run(1)
+    reads, size_bytes = count_reads(cluster.engines[1]), hints.size_bytes
+    crash(cluster)
+    hints = cluster.nodes[1].storage.hints
+    assert (reads[Space.HINTS], hints.by_replica[2].hints, hints.size_bytes) == (0, 30, size_bytes)
+    for hint in hints.page(2, b"", 30):
+        hints.remove_if_unchanged(*hint)
+    cluster.world.run(1)
+    crash(cluster)
+    assert not cluster.nodes[1].storage.hints.by_replica
+
+
+@pytest.mark.parametrize("keys", [1_000, pytest.param(10_000, marks=pytest.mark.extended)])
+def test_repair_reads_a_few_records_for_each_missed_write(keys):
+    cluster = filled(keys)
+    write(cluster, [1], names(10) + names(10, b"only on 1"), counter=2)
+    write(cluster, [2], names(20)[10:] + names(10, b"only on 2"), counter=2)
+    write(cluster, [1, 2], names(500, b"later"))
+    cluster.kill(1)
+    cluster.join(1)
+    cluster.world.run(100)
+    reads = [count_reads(engine) for engine in cluster.engines.values()]
+    figures = exchange(cluster, 1, 2)
+    assert figures.complete and held(cluster, 1) == held(cluster, 2)
+    assert all(one[Space.DATA] < 40 * 4 for one in reads)
+
+
+def test_a_difference_that_is_older_than_the_journal_is_found_by_a_scan():
+    cluster = filled(10)
+    write(cluster, [2], [b"old"])
+    write(cluster, [1, 2], names(3_000, b"later"))
+    write(cluster, [2], names(5, b"new"))
+    assert exchange(cluster, 1, 2).complete and held(cluster, 1) == held(cluster, 2)
+    assert any(type(message) is LeafKeys for message in sent(cluster, LeafKeys))
+
+
+def test_repair_sends_no_new_messages_before_the_level_is_raised():
+    cluster = filled(50, level=10)
+    write(cluster, [2], [b"missed"])
+    assert exchange(cluster, 1, 2).received == 1
+    assert not sent(cluster, RecentKeys, ChosenKeys)
