@@ -65,6 +65,7 @@ from quorate.node.consistent.transactions.recovery import Recovery
 from quorate.node.consistent.transactions.snapshot_service import SnapshotService
 from quorate.node.consistent.votes import RegisterVotes
 from quorate.node.queries.indexes.service import IndexService
+from quorate.node.queries.listing.empty_partitions import EmptyPartitions
 from quorate.node.queries.listing.live_listing import list_page
 from quorate.node.queries.listing.messages import Scan, ScanReply
 from quorate.node.queries.listing.scanner import Scanner
@@ -140,7 +141,7 @@ class Node:
         self._offer_cluster_changes()
         self.connected = peers.connected
         """`connected(member)` is True from `on_introduced` until `on_disconnected` for that member."""
-        self.keys = partial(list_page, self.coordinator, self.scanner)
+        self.keys = partial(list_page, self.coordinator, self.scanner, EmptyPartitions(self.coordinator, self.scanner))
         self.begin_move = partial(begin_move, self.coordinator)
         self.get: Callable[[GetRequest, GetReply], None] = self.coordinator.get
         self.put: Callable[[PutRequest, PutReply], None] = self.coordinator.put

@@ -19,7 +19,7 @@ digest stands for all of them (`dead_runs`).
 from __future__ import annotations
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -57,6 +57,7 @@ from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause, together
 from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.get import result_of, without_unread
+from quorate.node.queries.listing.empty_partitions import EmptyPartitions, Survey
 from quorate.node.queries.listing.messages import (
     UNKNOWN_DIGEST,
     Scan,
@@ -133,16 +134,21 @@ class Listing:
         self._leaves_out = not request.deleted
         self._differed_at: bytes | None = None
         """The last key that all replicas had reached when they last left out different records."""
+        self._width = SCAN_PARTITIONS_MAX
+        """How many partitions the next request asks for. It shrinks if replies cover only a few."""
+        self._survey: Survey | None = None
 
-    async def page(self) -> KeysPage | Failure:
+    async def page(self, empty: EmptyPartitions) -> KeysPage | Failure:
         try:
             self._begin_walk()
         except CallerError as error:
             return Failure("caller", str(error))
         if len(self._request.prefix) > KEY_BYTES_MAX:
             return KeysPage([], "")  # No key can have this prefix, and peers would refuse it.
-        if self._partition > self._last_partition:
-            return KeysPage([], "")  # This segment of a parallel scan has no partitions left.
+        if not (self._request.cursor or self._next_key) and len(self._partitions_left()) > SCAN_PARTITIONS_MAX:
+            self._survey = await empty.survey(self._request, min(LIST_PAGE_MS, self._timeout_ms / 4))
+        if not self._skip_empty():
+            return KeysPage([], "")
         began = self._partition, self._next_key
         failure = await self._walk()
         self._release_registers()
@@ -164,10 +170,24 @@ class Listing:
                 if failure := await self._decide(*merged):
                     return failure
                 full = len(self._found) >= self._limit or self._read_bytes >= RANGE_BYTES_MAX
-                if self._partition > self._last_partition or full or self._is_late() or not self._count_bytes():
+                if not self._skip_empty() or full or self._is_late() or not self._count_bytes():
                     return None
             await pause(self._node.ports, 0)
         return answers
+
+    def _partitions_left(self) -> Sequence[int]:
+        """The current partition, and the later ones that may have keys."""
+        later = range(self._partition + 1, self._last_partition + 1)
+        if self._survey is None:
+            return range(self._partition, later.stop)
+        return [self._partition, *self._survey.occupied(later)]
+
+    def _skip_empty(self) -> bool:
+        """Advance to the next partition that may have keys. Returns False if the walk has ended."""
+        end = self._last_partition + 1
+        if self._survey is not None and not self._next_key:
+            self._partition = min(self._survey.occupied(range(self._partition, end)), default=end)
+        return self._partition < end
 
     def _begin_walk(self) -> None:
         """Set the walk's first and last position from the cursor and the prefix. Raises `CallerError`."""
@@ -206,10 +226,9 @@ class Listing:
 
     async def _ask(self) -> Answers | Failure:
         """Ask R replicas of each of the next partitions."""
-        end = min(self._partition + SCAN_PARTITIONS_MAX, self._last_partition + 1)
         positions: dict[int, list[ScanPosition]] = {}
         self._asked = {}
-        for partition in range(self._partition, end):
+        for partition in self._partitions_left()[: self._width]:
             chosen = self._choose(partition)
             if isinstance(chosen, Failure):
                 if self._asked:
@@ -362,11 +381,15 @@ class Listing:
                 self._leaves_out = end is not None and end != self._differed_at and not self._is_late()
                 self._differed_at = end
                 return None
-            candidates += self._candidates(partition, merged)
+            candidates += (more := self._candidates(partition, merged))
+            is_whole = end is None and not (partition == self._partition and self._next_key)
+            if self._survey is not None and is_whole and not more:
+                self._survey.note_empty(partition)
             reached = (partition + 1, b"") if end is None else self._after(partition, end)
             if end is not None or len(candidates) > room:
                 break
         assert reached is not None, "every replica lists at least the first partition that it was asked for"
+        self._width = min(SCAN_PARTITIONS_MAX, 2 * (reached[0] - self._partition + 1))
         return candidates, reached
 
     def _is_late(self) -> bool:
@@ -426,7 +449,10 @@ class Listing:
             return None
         stored_key = storage_key(partition, name, key)
         try:
-            stored = self._scanned.get(stored_key) or node.storage.records.read_written(stored_key)
+            # A walk over a whole bucket must not evict the hot records from the cache.
+            stored = self._scanned.get(stored_key) or node.storage.records.read_written(
+                stored_key, remember=bool(self._request.prefix)
+            )
             if stored is None or (stored[0] != digest and node.view.bucket(name).serialised):
                 return None
             record = decode_record(stored[2])
@@ -496,6 +522,8 @@ def merge_partition(lists: list[ScannedPartition], reverse: bool = False) -> tup
     """
     ends = [scanned.keys[-1].key for scanned in lists if not scanned.complete]
     end = (max(ends) if reverse else min(ends)) if ends else None
+    if all(scanned.keys == lists[0].keys for scanned in lists[1:]):
+        return lists[0].keys, end
     by_key: dict[bytes, list[ScannedKey]] = {}
     for scanned in lists:
         for item in scanned.keys:

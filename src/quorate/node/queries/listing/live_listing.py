@@ -17,6 +17,7 @@ from quorate.base.keyspace import ALL_BUCKETS
 from quorate.interface.store import KeysPage, KeysRequest
 from quorate.net.waits import run
 from quorate.node.common.context import NodeContext
+from quorate.node.queries.listing.empty_partitions import EmptyPartitions
 from quorate.node.queries.listing.listing import Listing
 from quorate.node.queries.listing.scanner import Scanner
 
@@ -25,12 +26,18 @@ RESTARTS_MAX: Final = 3
 
 
 def list_page(
-    node: NodeContext, scanner: Scanner, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]
+    node: NodeContext,
+    scanner: Scanner,
+    empty: EmptyPartitions,
+    request: KeysRequest,
+    reply: Callable[[KeysPage | Failure], None],
 ) -> None:
-    run(_page(node, scanner, request, RESTARTS_MAX), reply)
+    run(_page(node, scanner, empty, request, RESTARTS_MAX), reply)
 
 
-async def _page(node: NodeContext, scanner: Scanner, request: KeysRequest, restarts: int) -> KeysPage | Failure:
+async def _page(
+    node: NodeContext, scanner: Scanner, empty: EmptyPartitions, request: KeysRequest, restarts: int
+) -> KeysPage | Failure:
     view, clock = node.view, node.ports.clock
     table, version, tag = view.bucket_epochs, view.version, _tag(node, request.bucket)
     position, dot, number = request.cursor.partition(".")
@@ -40,13 +47,13 @@ async def _page(node: NodeContext, scanner: Scanner, request: KeysRequest, resta
         return Failure("caller", REPLACED)
     ends_ms = clock.monotonic_ms() + (request.timeout_ms or node.ports.options.request_timeout_ms)
     stored = request.bucket if request.bucket == ALL_BUCKETS else table.live(request.bucket)
-    page = await Listing(node, scanner, replace(request, bucket=stored, cursor=position)).page()
+    page = await Listing(node, scanner, replace(request, bucket=stored, cursor=position)).page(empty)
     # Start again if bucket epochs have changed, or if the page failed during a ring change: replicas with a newer ring
     # refuse a scan.
     outdated = view.bucket_epochs is not table or (isinstance(page, Failure) and view.version != version)
     left_ms = int(ends_ms - clock.monotonic_ms())
     if outdated and restarts and left_ms > 0:
-        return await _page(node, scanner, replace(request, timeout_ms=left_ms), restarts - 1)
+        return await _page(node, scanner, empty, replace(request, timeout_ms=left_ms), restarts - 1)
     if tag != _tag(node, request.bucket):
         return Failure("caller", REPLACED)
     return replace(page, cursor=page.cursor + tag) if isinstance(page, KeysPage) and page.cursor else page

@@ -9,9 +9,9 @@ from msgspec import Meta
 
 from quorate.base.errors import PeerError
 from quorate.base.limits import SCAN_PARTITIONS_MAX
-from quorate.base.ranges import BucketOrAll, Count, Hash, KeyBegin, KeyPart, ListedKey, Partition
+from quorate.base.ranges import BucketOrAll, Count, Hash, KeyBegin, KeyPart, ListedKey, Partition, Sums
 from quorate.net.checks import Checks
-from quorate.net.messages import PeerReply, PeerRequest
+from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerReply, PeerRequest
 
 SCAN_KEYS_MAX: Final = 10_000
 """Maximum number of keys that one `Scan` may ask for."""
@@ -79,3 +79,22 @@ class Scan(PeerRequest, frozen=True, tag=8):
 
     def check(self, checks: Checks) -> None:
         checks.partitions(position.partition for position in self.positions)
+
+
+class RootsReply(PeerReply, frozen=True, tag=247):
+    """One hash of all records for each partition. Empty if the member may lack writes, or its trees are not ready."""
+
+    roots: Sums
+
+    def weigh(self) -> int:
+        return LIGHT_BYTES + len(self.roots)
+
+
+class RootsAsk(PeerMessage, frozen=True, tag=246):
+    """Asks a member for its Merkle roots, once they include all writes of `bucket` that it has accepted."""
+
+    id: Count
+    ring_version: Count
+    bucket: BucketOrAll
+
+    replies = (RootsReply,)
