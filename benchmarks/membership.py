@@ -28,7 +28,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from local_nodes import QUORATE, Load, free_base_port
+from local_nodes import QUORATE, Load, cpu_s, free_base_port
 
 from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
@@ -114,6 +114,9 @@ class Fleet:
                     return
             time.sleep(0.1)
         raise SystemExit("the nodes do not connect with each other")
+
+    def cpu_s(self) -> float:
+        return sum(cpu_s(process.pid) for process in self._processes.values())
 
     def close(self) -> None:
         for process in self._processes.values():

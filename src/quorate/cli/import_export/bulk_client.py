@@ -88,9 +88,23 @@ class BucketSource:
 
     access: ClusterAccess
     bucket: bytes
+    _last_key: bytes = b""
 
-    async def keys_page(self, cursor: str) -> tuple[list[str], str]:
-        return await self.access.bucket(self.bucket).keys_page("", LIST_PAGE_KEYS_MAX, cursor)
+    async def page(self, cursor: str) -> tuple[list[tuple[str, list[Value]]], str]:
+        """Return some keys with their values, and the next cursor. A key without values must be read with `get`."""
+        # Ask a replica of the partition in which the last page ended: it reads the values from its own disk.
+        slot = slot_of_name(canonical_name(self.bucket, self._last_key))
+        head = encode(b"KV.SNAPSHOT", self.bucket, b"ROWS", cursor.encode())
+        command = Command("KV.SNAPSHOT", head, list, Safety.READ, slot)
+        try:
+            with old_nodes_refused():
+                following, rows = await self.access.calls.execute(command, self.bucket, None)
+        except (OldNode, Unavailable):  # The keys alone take less time to list, and every release can list them.
+            keys, cursor = await self.access.bucket(self.bucket).keys_page("", LIST_PAGE_KEYS_MAX, cursor)
+            return [(key, []) for key in keys], cursor
+        self._last_key = rows[-1][0] if rows else self._last_key
+        found = [(key.decode("utf-8", "surrogateescape"), [read_value(*one) for one in values]) for key, values in rows]
+        return found, following.decode()
 
     async def get(self, key: str) -> list[Value]:
         command = _extended(commands.get_command(self.bucket, key, None), b"LIFETIMES")

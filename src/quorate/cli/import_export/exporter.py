@@ -1,6 +1,6 @@
 """The export of a bucket: every key with its values, one JSON object a line (`export_format`).
 
-`Exporter` reads key by key, so a value that is written during the export may be in it or not. `WholeExport` reads a
+`Exporter` reads page by page, so a value that is written during the export may be in it or not. `WholeExport` reads a
 `conflicts=none` bucket from a snapshot, so that it has each transaction completely or not at all.
 """
 
@@ -26,7 +26,7 @@ from quorate.base.errors import CallerError, Forbidden, Overloaded, QuorateError
 from quorate.cli.common.retry import Patience
 from quorate.cli.connections.link import Link
 from quorate.cli.import_export.bulk_client import BucketSource, ClusterAccess, old_nodes_refused
-from quorate.cli.import_export.export_format import marked, read_value, write_line
+from quorate.cli.import_export.export_format import Value, marked, read_value, write_line
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT
 from quorate.server.directory.json_files import reason
 from quorate.values.collections.members import TOO_LARGE_FOR_ONE_VALUE
@@ -64,7 +64,7 @@ async def lines_in_parts(key: bytes, read: Callable[[bytes], Awaitable[list[Any]
 
 @dataclass
 class Exporter:
-    """Exports all keys of `source`, with at most `concurrency` values in memory.
+    """Exports all keys of `source`, with at most one page and `concurrency` other values in memory.
 
     After each page of keys, it calls `on_page` with the number of keys so far.
     """
@@ -81,7 +81,11 @@ class Exporter:
         unavailable."""
         reading: deque[tuple[str, asyncio.Task[bytes | None]]] = deque()
         try:
-            async for key in self._keys():
+            async for key, values in self._rows():
+                if values:
+                    self.keys += 1
+                    yield write_line(key.encode("utf-8", "surrogateescape"), values)
+                    continue
                 reading.append((key, asyncio.create_task(self._line(key))))
                 if len(reading) == self.concurrency:
                     async for line in self._lines_of(*reading.popleft()):
@@ -105,12 +109,12 @@ class Exporter:
         async for part in lines_in_parts(name, lambda cursor: self.patience.call(partial(read_part, name, cursor))):
             yield part
 
-    async def _keys(self) -> AsyncIterator[str]:
+    async def _rows(self) -> AsyncIterator[tuple[str, list[Value]]]:
         cursor, count = "", 0
         while True:
-            page, cursor = await self.patience.call(partial(self.source.keys_page, cursor))
-            for key in page:
-                yield key
+            page, cursor = await self.patience.call(partial(self.source.page, cursor))
+            for row in page:
+                yield row
             count += len(page)
             self.on_page(count)
             if not cursor:

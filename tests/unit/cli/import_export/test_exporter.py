@@ -37,9 +37,10 @@ class FakeSource:
         self.bad = bad
         self.running = self.most = 0
 
-    async def keys_page(self, cursor: str) -> tuple[list[str], str]:
+    async def page(self, cursor: str):
         first = int(cursor or 0)
-        return [str(number) for number in range(first, min(100, first + 30))], str(first + 30) if first < 90 else ""
+        rows = [(str(number), []) for number in range(first, min(100, first + 30))]
+        return rows, str(first + 30) if first < 90 else ""
 
     async def get(self, key: str) -> list[Value]:
         self.running += 1

@@ -10,6 +10,10 @@ transaction:
 
 After their cursor, READ and PART take the option LIFETIMES of KV.GET.
 
+Other buckets are read without a snapshot. A key without values is a large collection, to be read by itself:
+
+    KV.SNAPSHOT bucket ROWS [cursor]       -> as READ with LIFETIMES
+
 Without snapshots, an export checks that no transaction has run meanwhile:
 
     KV.SNAPSHOT bucket TRACED              -> 0 if no transaction has written one of its keys together with another
@@ -31,13 +35,14 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name, check_key, stored_bucket
 from quorate.base.limits import KEY_BYTES_MAX, LIST_PAGE_KEYS_MAX
 from quorate.base.ranges import COUNT_MAX
-from quorate.data import snapshots
+from quorate.data import paged_reads, snapshots
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed
 from quorate.data.ttls import follows_bucket
 from quorate.data.typed import typed_parts
+from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.ring.buckets import TTL_S_MAX
-from quorate.dynamo.versions.record import Context, Sibling
+from quorate.dynamo.versions.record import Context
 from quorate.interface.snapshots import Snapshot
 from quorate.interface.store import KeysRequest
 from quorate.values.requests import PutRequest
@@ -45,9 +50,17 @@ from quorate.values.versions.context_tokens import decode_context
 
 _USAGE: Final = (
     "KV.SNAPSHOT takes a bucket, and OPEN, READ id [cursor [LIFETIMES]], PART id key cursor [LIFETIMES], CLOSE id, "
-    "TRACED or KEYS [cursor]"
+    "TRACED, ROWS [cursor] or KEYS [cursor]"
 )
-_COUNTS: Final = {b"OPEN": (0,), b"READ": (1, 2, 3), b"PART": (3, 4), b"CLOSE": (1,), b"TRACED": (0,), b"KEYS": (0, 1)}
+_COUNTS: Final = {
+    b"OPEN": (0,),
+    b"READ": (1, 2, 3),
+    b"PART": (3, 4),
+    b"CLOSE": (1,),
+    b"TRACED": (0,),
+    b"KEYS": (0, 1),
+    b"ROWS": (0, 1),
+}
 _ENDED: Final = Failure("unavailable", "this node has no such snapshot: it has ended, or the node has restarted")
 
 
@@ -66,7 +79,9 @@ def _asks_for_lifetimes(arguments: list[bytes], start: int) -> bool:
 def _encoded_part(part: typed_parts.Part | None, lifetimes: bool, resp3: bool) -> bytes:
     if part is None:
         return replies.array([])
-    return replies.encode(_fields(part.value, lifetimes, part.members, part.cursor), resp3)
+    value = part.value
+    fields = [value.value, value.content_type.encode(), value.expiry_ms, part.members, part.cursor]
+    return replies.encode([*fields, int(follows_bucket(value))] if lifetimes else fields, resp3)
 
 
 async def put_part(call: Call, arguments: list[bytes]) -> bytes:
@@ -109,6 +124,8 @@ async def kv_snapshot(call: Call, arguments: list[bytes]) -> bytes:
     if action == b"KEYS":
         page = await call.keys(KeysRequest(bucket, b"", LIST_PAGE_KEYS_MAX, cursor(b"".join(rest)), deleted=True))
         return replies.encode([page.cursor, page.keys], call.resp3)
+    if action == b"ROWS":
+        return await _current_rows(call, bucket, cursor(b"".join(rest)))
     service = call.connection.store.snapshots
     if action == b"TRACED":
         traced = await service.may_have_traces(bucket)
@@ -131,18 +148,31 @@ async def kv_snapshot(call: Call, arguments: list[bytes]) -> bytes:
     return await _read(call, snapshot, bucket, b"".join(rest[1:2]), _asks_for_lifetimes(rest, 2))
 
 
+async def _current_rows(call: Call, bucket: bytes, start: str) -> bytes:
+    page = await call.keys(KeysRequest(bucket, b"", LIST_PAGE_KEYS_MAX, start, values=True))
+    values = [[] if paged_reads.size_in_pages(found) else siblings_of(found) for found in page.results]
+    return _encoded_rows(page.cursor.encode(), list(zip(page.keys, values, strict=True)), True)
+
+
 async def _read(call: Call, snapshot: Snapshot, bucket: bytes, start: bytes, lifetimes: bool) -> bytes:
     if len(start) == 1 or len(start) > KEY_BYTES_MAX + 3:
         raise CallerError("the cursor is not from an earlier page. Start again without it")
     found, reached = await snapshots.rows(call, snapshot, bucket, (int.from_bytes(start[:2], "big"), start[2:]))
-    rows = [[key, [_fields(one, lifetimes) for one in values]] for key, values in found]
     after = b"" if reached is None else reached[0].to_bytes(2, "big") + reached[1]
-    return replies.encode([after, rows], call.resp3)
+    return _encoded_rows(after, found, lifetimes)
 
 
-def _fields(value: Sibling, lifetimes: bool, *more: bytes | int) -> list[bytes | int]:
-    fields: list[bytes | int] = [value.value, value.content_type.encode(), value.expiry_ms, *more]
-    return [*fields, int(follows_bucket(value))] if lifetimes else fields
+def _encoded_rows(after: bytes, rows: list[snapshots.Row], lifetimes: bool) -> bytes:
+    """Encode a page with templates, which is several times faster than `replies.encode`."""
+    parts = [b"*2\r\n%b*%d\r\n" % (replies.bulk(after), len(rows))]
+    for key, values in rows:
+        parts.append(b"*2\r\n%b*%d\r\n" % (replies.bulk(key), len(values)))
+        for one in values:
+            data, kind = replies.bulk(one.value), replies.bulk(one.content_type.encode())
+            parts.append(b"*%d\r\n%b%b:%d\r\n" % (3 + lifetimes, data, kind, one.expiry_ms))
+            if lifetimes:
+                parts.append(b":%d\r\n" % follows_bucket(one))
+    return b"".join(parts)
 
 
 COMMANDS = [
