@@ -495,9 +495,10 @@ value can be in flight, even a read repair that starts at the deadline of its re
 SWEEP_INTERVAL_MIN_MS: Final = 60_000
 SWEEP_CHUNK_RECORDS: Final = 256
 SWEEP_PAUSE_MS: Final = 50.0
-"""The longest pause between two chunks of the scan for tombstones. A large store pauses less, to finish in time."""
+"""The pause after a full chunk of the scrub, and the shortest pause between two sweeps."""
 SWEEP_RECORDS_PER_S: Final = 1_000
-"""Pauses between scans for tombstones keep their average rate below this. No pause exceeds `COLLECT_QUIET_MS`."""
+"""Records that a replica refuses to take over are read again at about this rate."""
+SCRUB_INTERVAL_MS: Final = 7 * 86_400_000
 
 # Disk space.
 COMPACTION_CHECK_INTERVAL_MS: Final = 5_000

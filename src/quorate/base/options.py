@@ -40,7 +40,9 @@ class NodeOptions(msgspec.Struct, frozen=True):
     transfer_percent: int = limits.TRANSFER_PERCENT_DEFAULT
     """The share of its time that a node gives to bootstrap, restore and sending hints while it serves clients."""
     sweep_interval_ms: int = 0
-    """The interval between scans of all records for damage and old tombstones. 0 derives it from `grace_ms`."""
+    """The interval between searches for old tombstones and expired values. 0 derives it from `grace_ms`."""
+    scrub_interval_ms: int = limits.SCRUB_INTERVAL_MS
+    """The longest pause between two passes that verify all checksums."""
     accept_partial_transactions: bool = False
     """If True, a node removed by `quorate force` hands over all its keys, even those of half-applied transactions."""
     sync_transactions: bool = True

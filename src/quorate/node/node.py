@@ -78,9 +78,11 @@ from quorate.node.upkeep.repair.anti_entropy import NodeAntiEntropy
 from quorate.node.upkeep.repair.handoff import NodeHandoff
 from quorate.node.upkeep.repair.on_demand import Repair
 from quorate.node.upkeep.restore.restoring import Restoring
+from quorate.node.upkeep.scrub import Scrub
 from quorate.node.upkeep.tombstones.collector import TombstoneCollector
 from quorate.node.upkeep.tombstones.held_keys import HeldKeys
 from quorate.node.upkeep.tombstones.missed_collections import MissedCollections
+from quorate.node.upkeep.tombstones.strays import Strays
 from quorate.node.upkeep.tombstones.sweep import Sweep
 from quorate.replica.disk_space import DiskWatch
 from quorate.replica.storage import NodeStorage
@@ -407,20 +409,23 @@ class Node:
         self.begin_restore, self.restore, self.hold_writes = restoring.begin, restoring.take, restoring.hold
         self.collector = TombstoneCollector(self.coordinator, ring_service.has_guests)
         self.incarnations.on_restarted = self.collector.forget_proofs
-        self.sweep = Sweep(self.coordinator, self.collector)
-        ring_service.departure.left = lambda: len(self.sweep.kept_no_more())
+        self.strays = Strays(self.coordinator)
+        self.sweep = Sweep(self.coordinator, self.collector, self.strays)
+        self.scrub = Scrub(self.coordinator, self.sweep, self.strays)
+        ring_service.departure.left = lambda: len(self.strays.kept_no_more())
         self.register_votes = RegisterVotes(self.coordinator, ring_service.decisions)
         introductions.on_state.append(self.register_votes.on_peer_state)
         self.greet, self.on_greeting = self.incarnations.greet, self.incarnations.on_greeting
         self.ask = self.incarnations.ask
-        ring_service.on_ring = [self.groups.on_ring, self.missed.on_ring, self.anti_entropy.on_ring, self.sweep.on_ring]
+        ring_service.on_ring = [self.groups.on_ring, self.missed.on_ring, self.anti_entropy.on_ring]
+        ring_service.on_ring += [self.scrub.on_ring, self.strays.wake]
         self.held_keys = HeldKeys(self.coordinator, self.missed.meet)
         self.staleness = Staleness(self.coordinator).ask
         self.readiness = Readiness(self.coordinator, ring_service.gossip.facts_of)
         self.inspection = Inspection(
             self.coordinator,
             self.anti_entropy.report,
-            self.sweep.report,
+            self.scrub.report,
             ring_service.plan_bootstrap.report,
             ring_service.out_of_touch,
             self.readiness.lacking,

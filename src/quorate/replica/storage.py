@@ -1,10 +1,7 @@
 """The local storage of a full node: the paper's stores (`dynamo.store.storage`), and those of all other features."""
 
 from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any
-
 from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.errors import StorageError
 from quorate.base.feature_level import LEVEL_0_12
@@ -34,8 +31,10 @@ from quorate.replica.retries.deduplication import has_list
 from quorate.replica.retries.deduplication_store import DeduplicationStore
 from quorate.replica.retries.recent_operations import RecentOperations
 from quorate.replica.saved_trees import SavedTrees
+from quorate.replica.tombstones.due_keys import DueKeys
 from quorate.replica.tombstones.stamp_store import load_stamps
 from quorate.replica.values import NodeValues
+from typing import Any
 
 
 class NodeStorage(Storage):
@@ -54,6 +53,7 @@ class NodeStorage(Storage):
         engine = ports.engine
         self.cold_pages = ColdPages(self.cold_reads, self.pages, self.records)
         self.saved_trees = SavedTrees(ports, self)
+        self.due_keys = DueKeys(engine, self.commits, view.ring.partitions)
         self.stamps = load_stamps(engine, self.commits)
         self.completions = CompletionStore(ports, self.commits)
         self.lone_spans = LoneSpans(ports, view, self)

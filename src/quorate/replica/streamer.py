@@ -2,7 +2,7 @@
 
 A background *job*, such as tombstone removal, uses up to four steps. A *copy* is a local record or hint.
 
-1. Scan: `records`, `hints` and `buckets` read the store in bounded chunks, for use in `async for`.
+1. Scan: `records`, `named`, `hints` and `buckets` read the store in bounded chunks, for use in `async for`.
 2. Compare: `ask_holders` sends the digests of copies to replicas, and `fetch` reads the replicas' records.
 3. Send: `send` and `store_here` merge a copy into replicas.
 4. Act: `remove` deletes a copy, unless it has changed since the scan.
@@ -21,7 +21,7 @@ import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.keyspace import prefix_end
-from quorate.base.limits import HOLDS_ENTRIES_MAX, SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
+from quorate.base.limits import COLLECT_READS_MAX, HOLDS_ENTRIES_MAX, SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.parts import Parts
@@ -75,6 +75,8 @@ class Chunk:
         self.copies: list[Copy] = []
         self.damaged: list[bytes] = []
         """The storage keys whose record or hint does not match its checksum."""
+        self.absent: list[bytes] = []
+        """The keys given to `named` that have no intact record."""
         self.size_bytes = 0
 
     @property
@@ -113,6 +115,10 @@ class RangeStreamer:
         Without `pace`, each chunk waits for the rate limiter of background work.
         """
         return _Scan(self, self._record_chunks(ranges), pace or self.admit)
+
+    def named(self, keys: list[bytes]) -> _Scan[Chunk]:
+        """Read the records of `keys`, bypassing the cache. The caller limits the rate."""
+        return _Scan(self, self._named_chunks(keys), lambda chunk: pause(self._ports, 0))
 
     def hints(self, replica: int, prefix: bytes = b"", pace: Pace | None = None) -> _Scan[Chunk]:
         """Scan the hints for `replica` whose storage keys begin with `prefix`. Damaged hints are only listed; hinted
@@ -172,6 +178,16 @@ class RangeStreamer:
             if not room or chunk.size_bytes >= SCAN_CHUNK_BYTES:
                 return key + b"\0"
         return end
+
+    def _named_chunks(self, keys: list[bytes]) -> Iterator[Chunk]:
+        for first in range(0, len(keys), COLLECT_READS_MAX):
+            chunk, some = Chunk(), keys[first : first + COLLECT_READS_MAX]
+            for key, stored in zip(some, self._storage.records.read_many(some), strict=True):
+                if stored is None:
+                    chunk.absent.append(key)
+                else:
+                    chunk.copies.append(Copy(key, stored[0], stored[2]))
+            yield chunk
 
     def _hint_chunks(self, replica: int, prefix: bytes) -> Iterator[Chunk]:
         after = b""

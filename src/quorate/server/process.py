@@ -363,7 +363,7 @@ class NodeProcess:
     def _start_compactor(self, node: Node, resp: RespServer) -> None:
         if self._compactor is not None:
             resp.compactions = self._compactor
-            node.sweep.on_pass = self._compactor.on_sweep
+            node.scrub.on_pass = self._compactor.on_sweep
             self._compactor.start(lambda: node.read_only_mode.broken)
 
     def _make_backups(self, node: Node) -> BackupService | None:

@@ -81,7 +81,7 @@ class World:
 
         def boot() -> None:
             rng = self.streams.stream("node", number, machine.starts)
-            options = NodeOptions(anti_entropy_interval_ms=2_000, sweep_interval_ms=60_000)
+            options = NodeOptions(anti_entropy_interval_ms=2_000, sweep_interval_ms=60_000, scrub_interval_ms=60_000)
             ports = Ports(number, engine, transport, machine.clock, process, rng, options)
             node = machine.node = Node(
                 ports, founding=self.founding, own=machine.own, newborn=False, new_cluster=machine.starts == 1

@@ -180,5 +180,6 @@ def _options_of_nodes(rng: SeededRng, bursts: bool) -> NodeOptions:
         hint_home_awaited_ms=rng.choice(HOMES_AWAITED_MS),
         journal_bytes_max=rng.choice(JOURNALS_BYTES),
         sweep_interval_ms=SWEEP_INTERVAL_MS,
+        scrub_interval_ms=SWEEP_INTERVAL_MS,
         collect_quiet_ms=COLLECT_QUIET_MS,
     )

@@ -182,7 +182,7 @@ def test_a_bad_object_among_many_is_passed_over_and_repaired(bad: bytes) -> None
     cluster.wait(hours=GRACE_HOURS + 1)
     collect(cluster)
     assert all(gone(cluster, key) for key in KEYS)
-    assert cluster.nodes[1].sweep.passes == 1
+    assert cluster.nodes[1].scrub.passes == 1
     cluster.world.run(5_000)
     exchange(cluster, 1, 2)
     assert cluster.values(1, b"victim", r=3) == [b"v"]
@@ -205,7 +205,7 @@ def test_a_node_killed_in_the_midst_of_a_collection_is_exact_again_and_it_is_fin
     cluster.wait(hours=GRACE_HOURS + 1)
     write_replicas = cluster.preference_list(KEYS[0])[0]
     for number in write_replicas:
-        run(cluster.nodes[number].sweep.sweep_once(), lambda _: None)
+        run(cluster.nodes[number].scrub.scrub_once(), lambda _: None)
     cluster.world.run(after_ms)
     cluster.kill(write_replicas[victim])
     cluster.world.run(QUIET_MS + 60_000)
@@ -228,9 +228,9 @@ def test_a_sweep_leaves_the_loop_to_others() -> None:
     for index in range(2 * SCAN_CHUNK_RECORDS + 7):
         cluster.put(1, b"%d" % index, b"v")
     node = cluster.nodes[1]
-    run(node.sweep.sweep_once(), lambda _: None)
+    run(node.scrub.scrub_once(), lambda _: None)
     answered = 0
-    while not node.sweep.passes:
+    while not node.scrub.passes:
         cluster.values(1, b"5", r=1)
         answered += 1
         cluster.world.run(1)

@@ -11,6 +11,7 @@ from functools import partial
 
 from quorate.base import steps
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.keyspace import prefix_end, slot_of_tag
 from quorate.data.indexes import Walk
 from quorate.data.session import Failed, Session
@@ -25,6 +26,10 @@ from quorate.values.indexes import declarations
 from quorate.values.indexes.item_keys import term_of
 
 
+def _ttl_declaration(table: Table) -> declarations.Index:
+    return declarations.Index(declarations.TTL_NAME, attributes=((table.ttl_attribute, "N"),))
+
+
 def _declaration(index: Index) -> declarations.Index:
     return declarations.Index(index.name, attributes=tuple([(name, kind) for name, kind in index.schema.attributes]))
 
@@ -32,6 +37,8 @@ def _declaration(index: Index) -> declarations.Index:
 async def declare(node: Store, bucket: bytes, table: Table | None) -> None:
     """Declare exactly the table's indexes to the replicas. If that fails, `upkeep` tries again."""
     wanted = [_declaration(index) for index in (table.indexes if table else ())]
+    if table is not None and table.ttl_attribute and node.level() >= LEVEL_0_12:  # Older nodes would drop the index.
+        wanted.append(_ttl_declaration(table))
     declared = [index for index in node.indexes.declared(bucket) if index.attributes]
     create = [index for index in wanted if not any(map(index.is_like, declared))]
     drop = [index.name for index in declared if not any(map(index.is_like, wanted))]
@@ -73,7 +80,7 @@ async def read_page(
         span = IndexRange(places.prefix + places.start, end, reverse)
         walk = Walk(session, node, table.bucket, declared, span, slot_of_tag(table.bucket, collection), False, segment)
         try:
-            return await _Listed(session, table, walk).page(index, reverse, limit)
+            return await ListedItems(session, table, walk).page(index, reverse, limit)
         except Failed as error:
             if error.failure.kind == "overloaded" or not session.connected:
                 raise
@@ -81,7 +88,19 @@ async def read_page(
     return await reads.read_page(session, _Searched(source, table, index, places, reverse), table, index, limit)
 
 
-class _Listed:
+def expiring(session: Session, node: Store, table: Table, first_s: int, last_s: int) -> ListedItems | None:
+    """The items whose TTL attribute is between these Unix times. None if the attribute has no index."""
+    for declared in filter(_ttl_declaration(table).is_like, node.indexes.declared(table.bucket)):
+        begin, last = [
+            term_of({table.ttl_attribute: {"N": str(one)}}, declared.attributes) for one in (first_s, last_s)
+        ]
+        assert begin and last, "every number has a term"
+        walk = Walk(session, node, table.bucket, declared, IndexRange(begin, prefix_end(last)), is_partial=True)
+        return ListedItems(session, table, walk)
+    return None
+
+
+class ListedItems:
     """A `reads.Source` of the items that the replicas' index finds."""
 
     def __init__(self, session: Session, table: Table, walk: Walk) -> None:
@@ -91,6 +110,10 @@ class _Listed:
         self._undecoded = Undecoded(session)
         self._step_places: list[bytes] = []
         """The places of the hits in the walk's latest step, in order."""
+
+    @property
+    def holds_items(self) -> bool:
+        return bool(self._undecoded.results)
 
     async def page(self, index: Index, reverse: bool, limit: int) -> reads.Page:
         """Read a page and sort it, because an item that moves during the walk can be found out of order."""

@@ -3,7 +3,8 @@
 One reachable member is responsible for each table. If two members both consider themselves responsible, no harm is
 done: an expiry is a conditional delete like any other, and so appears in the stream once.
 
-A pass over a table reads one page in each step. Other tables have their steps while it rests, so a large table does not
+An index of the TTL attribute lists the expired items. Only a count reads a whole table, or an expiry that lacks the
+index. A pass reads one page in each step. Other tables have their steps while it rests, so a large table does not
 delay the expiry in a small one.
 """
 
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
 from quorate.base.failure import Failure
+from quorate.base.limits import SCRUB_INTERVAL_MS
 from quorate.data.database import Database
 from quorate.data.fan_out import for_each
 from quorate.data.session import Session
@@ -47,7 +49,7 @@ class _Pass(NamedTuple):
     """A pass over the items of a table that is under way."""
 
     table: Table
-    source: reads.Listing
+    source: reads.Listing | indexes.ListedItems
     began_ms: int
     counts: dict[str, tuple[int, int]] | None
     """The totals so far, as in `Table.counts`. It is None if this pass does not count."""
@@ -112,10 +114,11 @@ class Upkeep:
                 absent_ms = min(_ABSENT_MS_PER_BUCKET * len(self._due_ms), _ABSENT_INTERVAL_MS_MAX)
                 return max(_INTERVAL_MS, absent_ms) if is_gone else 0
             await self._activate_indexes(session, table)
-            counts = session.now_ms() - (table.counted_ms or table.created_ms) >= limits.COUNT_INTERVAL_MS
+            counts = session.now_ms() - (table.counted_ms or table.created_ms) >= _count_interval_ms(table)
             if not counts and not table.ttl_attribute:
                 return _INTERVAL_MS
-            running = _Pass(table, reads.scan(session, table), session.now_ms(), {} if counts else None)
+            expired = None if counts else indexes.expiring(session, self._node, table, *_expired_times(session))
+            running = _Pass(table, expired or reads.scan(session, table), session.now_ms(), {} if counts else None)
         has_more, busy_ms = await self._advance(session, running)
         if has_more:
             self._passes[bucket] = running
@@ -163,8 +166,7 @@ class Upkeep:
         return True, busy_ms
 
     async def _expire(self, session: Session, table: Table, items: list[Item]) -> None:
-        now_s = session.now_ms() // 1000
-        bounds = [Constant({"N": str(bound)}) for bound in (now_s - limits.EXPIRED_MS_MAX // 1000, now_s - 1)]
+        bounds = [Constant({"N": str(bound)}) for bound in _expired_times(session)]
         is_expired = Call("BETWEEN", (Path((table.ttl_attribute,)), *bounds))
 
         async def expire(item: Item) -> None:
@@ -174,6 +176,18 @@ class Upkeep:
                 self._node.count("dynamodb_expired_items")
 
         await for_each(session, [item for item in items if holds(is_expired, item)], expire)
+
+
+def _expired_times(session: Session) -> tuple[int, int]:
+    """The lowest and the highest TTL attribute of the items that have expired."""
+    now_s = session.now_ms() // 1000
+    return now_s - limits.EXPIRED_MS_MAX // 1000, now_s - 1
+
+
+def _count_interval_ms(table: Table) -> int:
+    """A count reads every item, so a table of millions is counted less often."""
+    items, _ = table.counts.get("", (0, 0))
+    return max(limits.COUNT_INTERVAL_MS, min(limits.COUNT_INTERVAL_MS * items // 1_000_000, SCRUB_INTERVAL_MS))
 
 
 def _count(counts: dict[str, tuple[int, int]], table: Table, items: Sequence[Item]) -> None:

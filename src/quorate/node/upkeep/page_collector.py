@@ -5,8 +5,8 @@ messages with an older record can finish. Trees that are used during the wait ar
 and removes all other pages, parents first. No other node is involved.
 
 A key is collected once the bytes written to it reach half its size, so the cost per write does not grow with the
-collection. A busy key with many small members waits longer. A slow scan of all keys with pages finds those that were
-deleted or have moved, and verifies each key once per `sweep_interval_ms`.
+collection. A busy key with many small members waits longer. While records change, a slow scan of all keys with pages
+finds those that were deleted or have moved. It also verifies each key once per `scrub_interval_ms`.
 
 The page logs (`replica.pages.page_logs`) are collected in *rounds*. A round *seals* the current entries of every log,
 which marks them for removal, and waits for `PAGES_KEPT_MS`. Then it stores the logged pages of all trees that were in
@@ -14,29 +14,40 @@ use at any time during the wait, and removes the sealed entries.
 """
 
 from __future__ import annotations
-
-import logging
-from typing import Final
-
-import msgspec
-
 from quorate.base.errors import StorageError
 from quorate.base.keyspace import prefix_end
-from quorate.base.limits import KIB, PAGES_KEPT_MS, SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
+from quorate.base.limits import KIB
+from quorate.base.limits import PAGES_KEPT_MS
+from quorate.base.limits import SCAN_CHUNK_BYTES
+from quorate.base.limits import SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space
-from quorate.dynamo.store.hint import hint_key, unpack_hint
+from quorate.dynamo.store.hint import hint_key
+from quorate.dynamo.store.hint import unpack_hint
 from quorate.dynamo.store.journal import has_whole_batches
 from quorate.dynamo.versions.record_types import Record
-from quorate.net.waits import Wait, admission, pause
+from quorate.net.waits import Wait
+from quorate.net.waits import admission
+from quorate.net.waits import pause
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.pages.transfer import PageTransfer
+from quorate.node.upkeep.scrub_schedule import ScrubSchedule
 from quorate.replica.pages.store import Guard
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.scans import Slice
-from quorate.values.pages.layout import paged_bytes, paged_rows, roots_in
+from quorate.values.pages.layout import paged_bytes
+from quorate.values.pages.layout import paged_rows
+from quorate.values.pages.layout import roots_in
 from quorate.values.pages.page_log import LOGS
-from quorate.values.pages.page_set import ID_BYTES, LEAF, PAGES, children_in, id_of, page_key
+from quorate.values.pages.page_set import ID_BYTES
+from quorate.values.pages.page_set import LEAF
+from quorate.values.pages.page_set import PAGES
+from quorate.values.pages.page_set import children_in
+from quorate.values.pages.page_set import id_of
+from quorate.values.pages.page_set import page_key
+from typing import Final
+import logging
+import msgspec
 
 log: Final = logging.getLogger(__name__)
 
@@ -63,9 +74,12 @@ class PageCollector(Component):
         self._runs = False
         self._written: dict[bytes, int] = {}
         """The bytes that had been written to each key at the last check."""
-        self._walk_from, self._walked = PAGES, 0
-        self._verified_ms = node.ports.clock.monotonic_ms()
-        self._verifies = not has_whole_batches(node.ports.engine)  # A rebuilt store may lack single pages.
+        self._writes_at_rest: int | None = None
+        """`CommitQueue.data_writes` when a check last found that no key was busy or had enough garbage."""
+        self._schedule = ScrubSchedule(node, b"page scrub")
+        self._walk_from, self._walked, self._verifies = b"", 0, False
+        self._writes_at_walk: int | None = None
+        """`CommitQueue.data_writes` when the last walk began, or None if another walk is needed anyway."""
         add, store = node.ports.tasks.add, self._store
         self._garbage_task = add("page-garbage", self._follow_writes, progress=lambda: f"keys: {len(store.guards):,}")
         self._walk_task = add("page-check", self._walk, progress=lambda: f"keys checked: {self._walked:,}")
@@ -91,12 +105,17 @@ class PageCollector(Component):
         return not self._read_only_mode.broken
 
     async def _follow_writes(self) -> float | None:
+        writes = self._storage.commits.data_writes
+        if writes == self._writes_at_rest:
+            return PAGES_KEPT_MS
         due, before, self._written = [], self._written, dict(self._store.written)
         for place, (key, written_bytes) in enumerate(self._written.items(), 1):
             if written_bytes >= _WRITTEN_BYTES_MIN and await self._is_due(key, written_bytes, before.get(key, 0)):
                 due.append(key)
             if not place % SCAN_CHUNK_RECORDS:
                 await pause(self._ports, _PAUSE_MS)
+        if not due and before == self._written:
+            self._writes_at_rest = writes
         await self._collect(due, admitted=False)
         return 0 if self._is_on() else None
 
@@ -107,8 +126,11 @@ class PageCollector(Component):
         return written_bytes >= paged_bytes(record) // 2 + (rows * _BUSY_BYTES_PER_ROW if rows > _BUSY_ROWS_MIN else 0)
 
     async def _walk(self) -> float | None:
-        options, clock = self._ports.options, self._ports.clock
-        interval_ms = options.sweep_interval_ms or options.grace_ms / 8
+        if not self._walk_from:
+            self._verifies, writes = self._schedule.is_due(), self._storage.commits.data_writes
+            if not self._verifies and writes == self._writes_at_walk:
+                return PAGES_KEPT_MS
+            self._walk_from, self._writes_at_walk = self._schedule.progress.position or PAGES, writes
         due: list[bytes] = []
         for _ in range(_KEYS_AT_ONCE_MAX):
             try:
@@ -117,9 +139,7 @@ class PageCollector(Component):
                 self._walk_task.record_error(error)
                 key = None
             if key is None:
-                self._walk_from = PAGES
-                self._verifies = clock.monotonic_ms() - self._verified_ms >= interval_ms
-                self._verified_ms = clock.monotonic_ms() if self._verifies else self._verified_ms
+                self._walk_from = b""
                 break
             self._walk_from = prefix_end(page_key(key))
             self._walked += 1
@@ -127,6 +147,12 @@ class PageCollector(Component):
                 due.append(key)
             await pause(self._ports, 5 * _PAUSE_MS)
         await self._collect(due, admitted=True)
+        if due:
+            self._writes_at_walk = None  # A hint or a reader may have kept some pages.
+        if self._verifies and self._walk_from:
+            self._schedule.advance(self._walk_from)
+        elif self._verifies:
+            self._schedule.end_pass()
         return 0 if self._is_on() else None
 
     def _owner_from(self, start: bytes) -> bytes | None:

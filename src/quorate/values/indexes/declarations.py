@@ -44,7 +44,7 @@ class Index(msgspec.Struct, frozen=True, array_like=True):
 
     def check(self) -> None:
         """Raise `CallerError` if the index's name or field is invalid."""
-        if self == FEED:
+        if self == FEED or (self.name == TTL_NAME and self.attributes):
             return
         if not _NAME.fullmatch(self.name):
             raise CallerError(f"an index's name has 1 to {NAME_CHARACTERS_MAX} letters, digits, '_', '.' and '-'")
@@ -59,6 +59,8 @@ class Index(msgspec.Struct, frozen=True, array_like=True):
 
 FEED: Final = Index("change feed", is_feed=True)
 """The declaration of a change feed. Its name has a space, so no user's index can have it."""
+TTL_NAME: Final = "time to live"
+"""The name of the index on a DynamoDB table's TTL attribute, which no user's index can have either."""
 
 IndexTable = Annotated[
     dict[Bucket, Annotated[tuple[Index, ...], Meta(max_length=INDEXES_MAX)]], Meta(max_length=INDEXED_BUCKETS_MAX)

@@ -17,7 +17,7 @@ from quorate.node.admin.plans import driver
 from quorate.node.queries.listing.scanner import Scanner
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
 from quorate.node.upkeep.tombstones.collector import TombstoneCollector
-from quorate.node.upkeep.tombstones.sweep import Sweep
+from quorate.node.upkeep.tombstones.strays import Strays
 from quorate_testing.sim.faults import MEMBERSHIP
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -144,7 +144,7 @@ def what_goes_is_dropped_as_soon_as_it_is_not_read(patches: Patches) -> None:
             if sides and self._ports.number not in sides[1] and stored is not None:
                 self._storage.records.remove(key, stored[0], _nobody, None)
 
-    genuine = patches.replace(Sweep, "on_ring", on_ring)
+    genuine = patches.replace(Strays, "wake", on_ring)
 
 
 @mutant(
@@ -158,12 +158,12 @@ def the_source_deletes_without_handing_over(patches: Patches) -> None:
         for key, digest in batch:
             self._storage.records.remove(key, digest, _nobody, None)
 
-    patches.replace(Sweep, "_ask_holders", ask_holders)
+    patches.replace(Strays, "_ask_holders", ask_holders)
 
 
 @mutant("A member that is no longer a replica keeps its records forever.", ("C",), CALM, _WHY)
 def what_is_kept_no_more_stays(patches: Patches) -> None:
-    patches.replace(Sweep, "_drops", lambda self, key: False)
+    patches.replace(Strays, "_drops", lambda self, key: False)
 
 
 def _nobody(argument: object, durable: bool) -> None:

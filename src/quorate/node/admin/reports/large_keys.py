@@ -43,6 +43,8 @@ class LargeKeys(Component):
         """The largest keys found so far, by storage key."""
         self._floor_bytes = 0
         self._reach: list[int] = []
+        self._contents: object = None
+        """Describes the store at the last search, which is repeated only after a write, an expiry or a new ring."""
         self._streamer = RangeStreamer(node.parts)
         self._task = node.ports.tasks.add("large-keys", self._search, progress=lambda: f"{self.searched:.0%} searched")
         self._search_due_ms = self._check_due_ms = 0.0
@@ -55,8 +57,10 @@ class LargeKeys(Component):
         # Search again early if the reachable members have changed, because they determine which partitions this node
         # covers.
         reach = [one for one in self._view.other_numbers if self._peers.usable(one)]
-        if self._task.state == "idle" and self._view.serves and (now_ms >= self._search_due_ms or reach != self._reach):
-            self._reach = reach
+        contents = self._storage.commits.data_writes, self._view.version, len(self._found)
+        is_due = now_ms >= self._search_due_ms and contents != self._contents
+        if self._task.state == "idle" and self._view.serves and (is_due or reach != self._reach):
+            self._reach, self._contents = reach, contents
             self.searched = 0.0
             self._task.wake()
         if now_ms >= self._check_due_ms:

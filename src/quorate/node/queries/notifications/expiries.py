@@ -23,8 +23,9 @@ from quorate.base.ports import Space
 from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.versions.record import decode_record
 from quorate.interface.notifications.protocol import Event
-from quorate.net.waits import Wait, admission, together
+from quorate.net.waits import Wait, admission, run, together
 from quorate.node.common.context import NodeContext
+from quorate.node.common.expired_fields import drop_expired_fields, hides_expired_fields
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.element_types import Expiry, Paged
 from quorate.storage.envelope import unpack
@@ -182,6 +183,10 @@ class Expiries:
                     self._add(now_ms + (_RETRY_MS if isinstance(found, Failure) else CHECK_MS), key, what)
             elif what == _FIELD:
                 self._announce(bucket, name, [("h", b"hexpired"), *[("g", b"del")] * (not found.found)])
+                if hides_expired_fields(found) and found.collection is not None and found.collection.is_paged:
+                    # The record of a large hash shows its next expiry only when the earlier fields are gone.
+                    run(drop_expired_fields(node, key), done)
+                    return
             else:
                 self._announce(bucket, name, () if found.found else [("x", b"expired")])
             done(None)

@@ -1,6 +1,6 @@
 """Garbage collection of tombstones and expired values. In this package, a *collection* is one such removal.
 
-Read `rules` first: it says when a record may go, and why it cannot return. The `sweep` scans for such records, and the
+Read `rules` first: it says when a record may go, and why it cannot return. The `sweep` finds such records, and the
 `collector` removes them. `replica.tombstones.stamps` and `missed_collections` protect a store that was restored from a
 backup.
 

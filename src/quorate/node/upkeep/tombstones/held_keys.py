@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from functools import partial
 
-from quorate.base.errors import DamagedRecord, PeerError, StorageError
+from quorate.base.errors import PeerError, StorageError
 from quorate.base.limits import HOLDS_ENTRIES_MAX, IN_FLIGHT_REQUESTS_MAX
 from quorate.net.messages import Status
 from quorate.net.waits import run
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.upkeep.tombstones.waiting_proofs import partitions_of
+from quorate.replica.streamer import RangeStreamer
 from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.replica.tombstones.stamps import NONE, Stamps
 
@@ -26,6 +27,7 @@ class HeldKeys(Component):
         whether this node has missed it too."""
         super().__init__(node)
         self._meet = meet
+        self._streamer = RangeStreamer(node.parts)
         node.peers.dispatch.register({HoldsAsk: self.on_holds_ask, HoldsReply: node.peers.dispatch.on_reply})
 
     def on_holds_ask(self, member: int, message: HoldsAsk, age_ms: float) -> None:
@@ -50,9 +52,11 @@ class HeldKeys(Component):
             confirmed = min(self._storage.stamps.stamps.get(partition, NONE)[0] for partition in partitions)
             return HoldsReply(message.id, Status.NOT_READY, [], confirmed)
         try:
-            places = [place for place, (key, digest) in enumerate(message.entries) if self._holds(key, digest)]
+            places = await self._held(message.entries)
         except StorageError:
             return refusal
+        if message.ring_version != self._view.version:
+            return HoldsReply(message.id, Status.STALE_RING, [])
         # Reply only after an fsync, because the peer may then delete its own copies of the listed records.
         return HoldsReply(message.id, Status.OK, places) if await commits.committed(synced=True) else refusal
 
@@ -65,9 +69,9 @@ class HeldKeys(Component):
         """
         return partition not in (self._storage.stamps.missed if strictly else self._bootstrap.held_back)
 
-    def _holds(self, key: bytes, digest: int) -> bool:
-        try:
-            stored = self._storage.records.read_written(key, remember=False)
-        except DamagedRecord:
-            return False
-        return self._view.placement_of(key).stores and stored is not None and stored[0] == digest
+    async def _held(self, entries: list[tuple[bytes, int]]) -> list[int]:
+        """The indexes of the `entries` that this node holds as a replica. Raises `StorageError`."""
+        digests: dict[bytes, int] = {}
+        async for chunk in self._streamer.named([key for key, _ in entries if self._view.placement_of(key).stores]):
+            digests |= {copy.key: copy.digest for copy in chunk.copies}
+        return [place for place, (key, digest) in enumerate(entries) if digests.get(key) == digest]

@@ -34,8 +34,8 @@ said. An older version, or the record itself, could be in these places when it i
    own monotonic clock, in the same process.
 10. A forwarded or retried put. It creates a new event, and an old context brings no version back.
 11. The record cache or the commit queue. A removal goes through both.
-12. A former replica of the key. It does not confirm until it has handed its record over (`sweep`). Nothing is collected
-    during a ring change.
+12. A former replica of the key. It does not confirm until it has handed its record over (`strays`). Nothing is
+    collected during a ring change.
 13. A node that has left the cluster. Nothing is collected while it is connected, and case 4 applies if it reconnects.
     After a forced removal, nothing is collected for `grace_ms`, so the node can return with values that only it has.
 14. A late or repeated `Collect`. It applies only to a record with the digest that was confirmed.

@@ -181,9 +181,9 @@ def test_a_stored_key_that_is_none_stops_no_background_work(key: bytes) -> None:
     assert exchange(cluster, 2, 1).complete
     page = cluster.call(lambda reply: cluster.nodes[2].keys(KeysRequest(b"b"), reply))
     assert isinstance(page, KeysPage) and len(page.keys) in (20, 21)
-    run(node.sweep.sweep_once(), lambda _: None)
+    run(node.scrub.scrub_once(), lambda _: None)
     cluster.world.run(20_000)
-    assert node.sweep.passes == 1
+    assert node.scrub.passes == 1
 
 
 @pytest.mark.parametrize("request_", [KeysRequest(b"b", b"k" * 4_097), KeysRequest(b"b", cursor="A" * 5_600)])

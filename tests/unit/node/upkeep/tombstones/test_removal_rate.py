@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
 from quorate.base.limits import SCAN_CHUNK_BYTES
 from quorate.base.ports import Space
@@ -91,17 +90,6 @@ def test_large_records_make_short_batches() -> None:
     collect(cluster)
     assert max(len(question.entries) for question in questions(cluster)) <= 2
     assert stored(cluster) == 0
-
-
-def test_a_large_store_is_swept_within_its_interval() -> None:
-    cluster = SmallCluster(size=1, options=replace(OPTIONS, sweep_interval_ms=10**9))
-    for index in range(1_000):
-        cluster.put(1, b"%05d" % index, b"v")
-    node = cluster.nodes[1]
-    node.sweep.records_of_last_pass = 10**12
-    run(node.sweep.sweep_once(), lambda _: None)
-    cluster.world.run(150)  # With the pauses of a small store, it takes 200 ms.
-    assert node.sweep.records_of_last_pass == 1_000
 
 
 def test_a_removal_that_names_a_key_twice_keeps_the_trees_exact() -> None:

@@ -24,7 +24,7 @@ GRACE_HOURS = OPTIONS.grace_ms / 3_600_000
 
 def sweep(cluster: SmallCluster, number: int, limit_ms: float = 60_000) -> None:
     ended: list[None] = []
-    run(cluster.nodes[number].sweep.sweep_once(), ended.append)
+    run(cluster.nodes[number].scrub.scrub_once(), ended.append)
     begin_ms = cluster.world.now_ms
     while not ended:
         cluster.world.run(10)
@@ -47,7 +47,7 @@ def test_a_damaged_record_is_found_on_the_disk_although_the_cache_has_it_whole()
     assert node.storage.records.read(place[1]) is not None, "from the cache"
     sweep(cluster, 2)
     assert node.ports.counters["records_damaged"] == 1
-    assert node.sweep.records_of_last_pass == 10
+    assert node.scrub.schedule.progress.records_of_last_pass == 10
     assert cluster.values(2, b"k7") == [b"v"], "the others have it"
     cluster.world.run(5_000)  # The tree of its partition is made anew, without it.
     exchange(cluster, 2, 1)
@@ -81,7 +81,7 @@ def test_no_bad_object_ends_a_pass() -> None:
     sweep(cluster, first)
     cluster.world.run(5_000)
     node = cluster.nodes[first]
-    assert node.sweep.passes == 1
+    assert node.scrub.passes == 1
     assert node.ports.counters["records_unreadable"] >= 3
     assert node.ports.counters["records_damaged"] >= 2
     assert cluster.bodies(b"k") == [None, None, None], "and what comes after them is collected"
@@ -98,11 +98,11 @@ def test_a_failing_disk_ends_a_pass_and_not_the_node_and_the_next_goes_on() -> N
 
     engine.scan = failing  # type: ignore[method-assign, assignment]
     sweep(cluster, 1)
-    assert cluster.nodes[1].sweep.passes == 0
+    assert cluster.nodes[1].scrub.passes == 0
     engine.scan = scan  # type: ignore[method-assign]
     sweep(cluster, 1)
-    assert cluster.nodes[1].sweep.passes == 1
-    assert cluster.nodes[1].sweep.records_of_last_pass == 1
+    assert cluster.nodes[1].scrub.passes == 1
+    assert cluster.nodes[1].scrub.schedule.progress.records_of_last_pass == 1
 
 
 @pytest.mark.sources
@@ -121,14 +121,14 @@ def test_it_goes_in_bounded_steps_with_turns_between_and_as_admitted() -> None:
     background.take = counted  # type: ignore[method-assign]
     steps: list[int] = []
     node = cluster.nodes[1]
-    run(node.sweep.sweep_once(), lambda _: None)
-    while node.sweep.passes == 0:
-        steps.append(node.sweep.records)
+    run(node.scrub.scrub_once(), lambda _: None)
+    while node.scrub.passes == 0:
+        steps.append(node.scrub.schedule.progress.records)
         cluster.world.run(1)
     seen = [after - before for before, after in zip([0, *steps], steps, strict=False) if after != before]
     assert len(steps) >= 100, "with pauses"
     assert len(seen) >= 2 and all(0 < count <= SWEEP_CHUNK_RECORDS for count in seen)
-    assert node.sweep.records_of_last_pass == 3 * SWEEP_CHUNK_RECORDS
+    assert node.scrub.schedule.progress.records_of_last_pass == 3 * SWEEP_CHUNK_RECORDS
     assert sum(taken) >= 3
 
 

@@ -63,7 +63,7 @@ def test_the_nodes_sweep_by_themselves() -> None:
     cluster.wait(hours=GRACE_HOURS + 1)
     cluster.world.run(40_000)
     assert gone(cluster)
-    assert all(node.sweep.passes >= 1 for node in cluster.nodes.values())
+    assert all(node.sweep.task.report().steps >= 1 for node in cluster.nodes.values())
 
 
 def test_while_one_replica_is_away_nothing_is_collected_however_long() -> None:

@@ -1,0 +1,122 @@
+"""The scrub: a slow pass over all records of this node, about once a week.
+
+It verifies each record's checksum on the disk, and anti-entropy then restores a damaged one. It also shows each record
+to the sweep, which so learns of the tombstones and TTLs that an older release has stored.
+
+A bucket that becomes last-write-wins is scrubbed immediately, which drops its extra siblings.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any
+
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import storage_key
+from quorate.base.limits import (
+    SCAN_CHUNK_BYTES,
+    SWEEP_CHUNK_RECORDS,
+    SWEEP_INTERVAL_MIN_MS,
+    SWEEP_PAUSE_MS,
+)
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.net.waits import run
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.upkeep.scrub_schedule import ScrubSchedule
+from quorate.node.upkeep.tombstones.strays import Strays
+from quorate.node.upkeep.tombstones.sweep import Sweep
+from quorate.replica.streamer import Chunk, Pace, Range, RangeStreamer, partition_range, range_of
+
+log = logging.getLogger(__name__)
+
+
+class Scrub(Component):
+    def __init__(self, node: NodeContext, sweep: Sweep, strays: Strays) -> None:
+        super().__init__(node)
+        self._streamer = RangeStreamer(node.parts)
+        self._sweep, self._strays = sweep, strays
+        self.schedule = ScrubSchedule(node, b"scrub")
+        self._failed_at: bytes | None = None
+        self._one_kept = self._keeping_one()
+        self.passes = 0
+        self.on_pass: Callable[[int], None] = lambda size_bytes: None
+        """Called after each pass with the size of all keys and records."""
+        self._check_ms = min(SWEEP_INTERVAL_MIN_MS, self._ports.options.scrub_interval_ms / 8)
+        self._task = self._ports.tasks.add("scrub", self._scrub_if_due, self._check_ms, self._progress)
+
+    def _progress(self) -> str:
+        return f"passes: {self.passes:,}, records read: {self.schedule.progress.records:,}"
+
+    def report(self) -> dict[str, Any]:
+        """The part of `status` that describes the scrub and the sweep."""
+        progress = self.schedule.progress
+        return {
+            "passes": self.passes,
+            "last_pass_unix_ms": progress.ended_ms,
+            "records_of_last_pass": progress.records_of_last_pass,
+            "records_of_this_pass": progress.records,
+            **self._sweep.report(),
+        }
+
+    async def _scrub_if_due(self) -> float:
+        if self.schedule.is_due() and not self._read_only_mode.broken:
+            await self.scrub_once()
+        return self._check_ms
+
+    async def scrub_once(self) -> None:
+        """Run or resume a pass. A disk error interrupts it; if that recurs, the rest of the partition is skipped."""
+        progress, (start, end) = self.schedule.progress, partition_range(0, self._view.ring.partitions)
+        try:
+            await self._walk((progress.position or start, end), self._save_and_rest)
+        except StorageError as error:
+            self._task.record_error(error, "cannot read all stored records")
+            if progress.position == self._failed_at:
+                self.schedule.advance((int.from_bytes(progress.position[:2], "big") + 1).to_bytes(2, "big"))
+            self._failed_at = progress.position
+            return
+        self.schedule.end_pass()
+        self.passes, self._failed_at = self.passes + 1, None
+        self._sweep.task.hurry()
+        self.on_pass(progress.size_bytes)
+
+    async def _save_and_rest(self, chunk: Chunk) -> None:
+        progress = self.schedule.progress
+        progress.records += chunk.count
+        progress.size_bytes += chunk.size_bytes
+        if chunk.copies:
+            self.schedule.advance(chunk.copies[-1].key + b"\0")
+        share = max(chunk.count / SWEEP_CHUNK_RECORDS, chunk.size_bytes / SCAN_CHUNK_BYTES)
+        await self._streamer.rest(min(chunk.count, 1), share * SWEEP_PAUSE_MS)
+
+    async def _walk(self, keys: Range, pace: Pace | None = None) -> None:
+        """Scrub the records in a range. Raises `StorageError`."""
+        async for chunk in self._streamer.records([keys], pace):
+            for key in self._sweep.review(chunk):
+                self._storage.due_keys.add(key)
+            self._storage.due_keys.commit()
+            await self._strays.clear(chunk)
+
+    def _keeping_one(self) -> list[bytes]:
+        """The last-write-wins buckets. `DEFAULTS` stands for all buckets without a setting of their own."""
+        found = self._view.metadata.buckets.all_properties()
+        return [bucket for bucket, properties in found.items() if properties.conflicts == "lww"]
+
+    async def _drop_siblings(self, buckets: list[bytes]) -> None:
+        """Scrub these buckets now, without waiting for the next pass."""
+        for partition in range(self._view.ring.partitions):
+            for bucket in buckets if not self._read_only_mode.broken else []:
+                start = storage_key(partition, bucket, b"") if bucket != DEFAULTS else partition.to_bytes(2, "big")
+                try:
+                    await self._walk(range_of(start))
+                except StorageError as error:
+                    log.error("siblings in partition %d could not be looked for: %s", partition, error)
+
+    def on_ring(self) -> None:
+        if self._view.ring.transition is not None:
+            return
+        before, self._one_kept = self._one_kept, self._keeping_one()
+        changed = [bucket for bucket in self._one_kept if bucket not in before]
+        if changed:
+            run(self._drop_siblings(changed))

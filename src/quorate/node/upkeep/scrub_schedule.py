@@ -1,0 +1,58 @@
+"""When a pass over the whole store is due, and how far it has come. Both survive a restart."""
+
+from __future__ import annotations
+
+import msgspec
+
+from quorate.dynamo.store.journal import has_whole_batches
+from quorate.node.common.context import NodeContext
+from quorate.storage.commit_queue import no_waiter
+from quorate.storage.documents import load_whole, sealed
+
+
+class Progress(msgspec.Struct):
+    due_ms: int = 0
+    """The Unix time at which the next pass begins."""
+    position: bytes = b""
+    """The engine's key at which the current pass continues. Empty between passes."""
+    records: int = 0
+    size_bytes: int = 0
+    records_of_last_pass: int = 0
+    ended_ms: int = 0
+
+
+class ScrubSchedule:
+    """A pass is due immediately if the store comes from an older release or a backup, or was rebuilt after damage."""
+
+    def __init__(self, node: NodeContext, name: bytes) -> None:
+        self._ports, self._commits, self._name = node.ports, node.storage.commits, name
+        self.progress = Progress()
+        stored = load_whole(node.ports.engine, name)
+        if stored is not None and has_whole_batches(node.ports.engine):
+            self.progress = msgspec.msgpack.decode(stored, type=Progress)
+        elif node.storage.began_empty:
+            self.progress.due_ms = self._next_ms()
+            self._queue()
+
+    def is_due(self) -> bool:
+        left_ms = self.progress.due_ms - self._ports.clock.wall_ms()
+        # More than an interval is left only if the clock was set back.
+        return bool(self.progress.position) or not 0 < left_ms <= self._ports.options.scrub_interval_ms
+
+    def advance(self, position: bytes) -> None:
+        self.progress.position = position
+        self._queue()
+        self._commits.wait(False, no_waiter, None)
+
+    def end_pass(self) -> None:
+        now_ms = self._ports.clock.wall_ms()
+        self.progress = Progress(self._next_ms(), records_of_last_pass=self.progress.records, ended_ms=now_ms)
+        self.advance(b"")
+
+    def _next_ms(self) -> int:
+        """The intervals vary, so that the replicas of a key rarely scrub at the same time."""
+        share = 0.75 + 0.25 * self._ports.rng.random()
+        return self._ports.clock.wall_ms() + int(share * self._ports.options.scrub_interval_ms)
+
+    def _queue(self) -> None:
+        self._commits.put_meta(self._name, sealed(msgspec.msgpack.encode(self.progress)))

@@ -1,0 +1,209 @@
+"""Hands over *strays*, the records of keys that this node no longer replicates, and then removes them.
+
+The Merkle trees show which partitions hold any, so looking for strays reads nothing.
+"""
+
+from __future__ import annotations
+
+import logging
+from itertools import groupby
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.keyspace import is_storage_key
+from quorate.base.limits import (
+    COLLECT_TIMEOUT_MS,
+    SCAN_RECORDS_PER_OPERATION,
+    SWEEP_INTERVAL_MIN_MS,
+    SWEEP_RECORDS_PER_S,
+)
+from quorate.dynamo.ring.view import Placement
+from quorate.net.messages import Status
+from quorate.net.waits import admission
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.upkeep.tombstones.waiting_proofs import Entry
+from quorate.replica.bucket_ranges import bucket_prefix
+from quorate.replica.streamer import Chunk, RangeStreamer, partition_range
+from quorate.storage.commit_queue import no_waiter
+from quorate.values.registers.register_types import NO_BALLOT
+from quorate.values.registers.registers import decode_register
+
+log = logging.getLogger(__name__)
+
+CLEAR_INTERVAL_MS = 2_000.0
+"""The time between two attempts to hand over strays."""
+
+
+class Strays(Component):
+    def __init__(self, node: NodeContext) -> None:
+        super().__init__(node)
+        self._streamer = RangeStreamer(node.parts)
+        self._strays_left = 0
+        """The number of partitions that held strays when the last round of handing over began."""
+        self._only_withheld: set[int] = set()
+        """On a node that was removed by force: the partitions with nothing left to hand over. Their remaining records
+        may hold part of a transaction, and must stay here (`replica.registers.withheld`)."""
+        self._unfinished: set[int] = set()
+        """The partitions in which the current scan has found strays."""
+        self._stray_task = node.ports.tasks.add(
+            "stray-handover", self._clear_out, CLEAR_INTERVAL_MS, lambda: f"partitions left: {self._strays_left:,}"
+        )
+
+    def wake(self) -> None:
+        """Look for strays. Call this with each new ring."""
+        self._stray_task.wake()
+
+    async def clear(self, chunk: Chunk) -> None:
+        """Hand over the strays in `chunk`. Raises `StorageError`."""
+        for key in filter(self._drops, chunk.damaged):
+            # This node no longer replicates the key, so anti-entropy would never repair the damaged record.
+            self._storage.records.remove_damaged(key)
+        version = self._view.version
+        groups: dict[tuple[int, ...], list[Entry]] = {}
+        for prefix, copies in groupby(chunk.copies, lambda copy: bucket_prefix(copy.key)):
+            if not is_storage_key(prefix, self._view.ring.partitions) or self._view.placement_of(prefix).stores:
+                continue
+            if entries := [(copy.key, copy.digest) for copy in copies if self._note_stray(copy.key)]:
+                groups.setdefault(self._view.placement_of(prefix).all_replicas, []).extend(entries)
+        for replicas, group in groups.items():
+            await admission(self._ports, self._load.background, 1 + len(group) // SCAN_RECORDS_PER_OPERATION)
+            if self._view.version != version:
+                return  # This node may be a replica again, and its bootstrap may rely on these records.
+            await self._ask_holders(replicas, group, version)
+
+    def _note_stray(self, key: bytes) -> bool:
+        """Record that this node holds a key that it does not replicate. True if it may be handed over now."""
+        if self._storage.withheld.holds(key):
+            self._storage.withheld.note(key)
+            return False
+        self._unfinished.add(key[0] << 8 | key[1])
+        return self._drops(key)
+
+    def _drops(self, key: bytes) -> bool:
+        """True if this node may remove its record of `key`: it is not a replica, and no ring change is running."""
+        view = self._view
+        if not view.serves or view.ring.transition is not None or key[0] << 8 | key[1] in self._bootstrap.held_back:
+            return False
+        try:
+            stays = self._storage.lone_spans.holds(key) or self._storage.withheld.holds(key)
+            return not self._view.placement_of(key).stores and not stays
+        except IndexError:
+            return False
+
+    async def _clear_out(self) -> float | None:
+        """Hand over strays. Rounds repeat until none is left, or another ring change begins."""
+        if self._view.ring.transition is not None:
+            return None
+        left = self.kept_no_more()
+        if left and not self._strays_left:
+            log.info("handing over records of %d partitions that this node no longer replicates", len(left))
+        self._strays_left = len(left)
+        if not left and not self._expects_withheld():
+            return None
+        read = 0
+        for partition in left:
+            if self._read_only_mode.broken or self._view.ring.transition is not None:
+                break
+            replicas = [strays.all_replicas for strays in self._strays_of(partition)]
+            if not all(self._are_enough(sum(map(self._peers.usable, those)), those) for those in replicas):
+                continue
+            try:
+                read += await self._clear_partition(partition)
+            except StorageError as error:
+                self._stray_task.record_error(error, f"partition {partition}")
+        # Pause in proportion to the records read. Otherwise, if a replica keeps refusing them, rereading large
+        # partitions would use a whole core.
+        rest_ms = 1000 * read / SWEEP_RECORDS_PER_S if read and self.kept_no_more() else 0
+        return max(CLEAR_INTERVAL_MS, min(rest_ms, SWEEP_INTERVAL_MIN_MS))
+
+    async def _clear_partition(self, partition: int) -> int:
+        """Hand over the strays of a partition, and return how many records were read. Raises `StorageError`."""
+        withholds = self._storage.withheld.given_up and not self._view.is_member
+        self._unfinished.discard(partition)
+        read = 0
+        async for chunk in self._streamer.records([partition_range(partition, partition + 1)]):
+            read += chunk.count
+            await self.clear(chunk)
+        if withholds and partition not in self._unfinished:
+            self._only_withheld.add(partition)
+        return read
+
+    def _expects_withheld(self) -> bool:
+        """True if this node was removed by force and still has hints. A hint that may hold part of a transaction is not
+        sent, but becomes a local record, so more strays may appear (`replica.registers.withheld`)."""
+        return self._storage.withheld.given_up and bool(self._storage.hints.by_replica)
+
+    def _are_enough(self, count: int, replicas: tuple[int, ...]) -> bool:
+        """True if a stray may be removed once `count` of its `replicas` hold it.
+
+        Normally all replicas must hold it. A node that has left the cluster needs only a majority; anti-entropy then
+        copies the record to the rest.
+        """
+        return count == len(replicas) or (not self._view.is_member and count > len(replicas) // 2)
+
+    def kept_no_more(self) -> list[int]:
+        """The partitions that still hold strays to hand over."""
+        partitions = range(self._view.ring.partitions)
+        return [one for one in partitions if one not in self._only_withheld and self._strays_of(one)]
+
+    def _strays_of(self, partition: int) -> list[Placement]:
+        """The replica sets of `partition` (one for each n in use) that exclude this node, if it may still hold their
+        records."""
+        trees = self._storage.trees
+        found = {scheme: self._view.placements_of(scheme)[partition] for scheme in trees.schemes()}
+        return [
+            placement
+            for scheme, placement in found.items()
+            if not placement.stores and not trees.holds_nothing(partition, scheme)
+        ]
+
+    async def _ask_holders(self, replicas: tuple[int, ...], batch: list[Entry], version: int) -> None:
+        """Send each record of `batch` to the replicas that lack it, and remove it when enough of them hold it."""
+        replies = await self._streamer.ask_holders(replicas, batch, version, COLLECT_TIMEOUT_MS)
+        held = {member: frozenset(found.places) for member, found in replies.items() if found.status == Status.OK}
+        everywhere = set(range(len(batch))).intersection(*held.values())
+        for place in sorted(set(range(len(batch))) - everywhere):
+            lacking = [member for member, places in held.items() if place not in places]
+            if self._view.version == version and await self._give(lacking, *batch[place]):
+                everywhere.add(place)
+        if not self._are_enough(len(held), replicas):
+            return
+        digests = dict(batch[place] for place in sorted(everywhere))
+        async for chunk in self._streamer.named(list(digests)):
+            if self._view.version != version:
+                return
+            unchanged = [copy for copy in chunk.copies if copy.digest == digests[copy.key]]
+            for copy in unchanged:
+                self._storage.records.remove_read(copy.key, (copy.digest, 0, copy.body), no_waiter, None)
+            self._ports.count("strays_handed_over", len(unchanged))
+
+    async def _give(self, replicas: list[int], key: bytes, digest: int) -> bool:
+        """Send a stray to the `replicas` that lack it. True if none of them needs it any more."""
+        await admission(self._ports, self._load.background, 1)
+        bucket, placement = self._view.bucket_of(key), self._view.placement_of(key)
+        try:
+            stored = self._storage.records.read_written(key, remember=False)
+        except DamagedRecord:
+            return False
+        if placement.stores or stored is None or stored[0] != digest:
+            return False
+        body, version = stored[2], self._view.version
+        if not (self._view.is_member or bucket.serialised) and _has_ballot(body):
+            # This node has left, and the record dates from when the bucket had `conflicts=none`. It may be an undecided
+            # Paxos proposal, which could win a merge. So send it only if the replicas have no record of the key.
+            found = await self._streamer.fetch(replicas, key, version, COLLECT_TIMEOUT_MS, with_body=False)
+            if any(reply.status == Status.OK for reply in found.values()):
+                return True
+            if sum(reply.status == Status.ABSENT for reply in found.values()) < len(replicas):
+                return False
+        stored_by = await self._streamer.send(replicas, key, body, bucket, version, COLLECT_TIMEOUT_MS)
+        return len(stored_by) == len(replicas)
+
+
+def _has_ballot(body: bytes) -> bool:
+    try:
+        return decode_register(body).ballot != NO_BALLOT
+    except msgspec.DecodeError:
+        return False

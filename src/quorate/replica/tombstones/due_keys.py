@@ -1,0 +1,91 @@
+"""Lists the keys that may need garbage collection, so that the sweep need not read the others. It has two kinds of
+rows:
+
+    "due key "    storage key          the next sweep examines this key
+    "due timer "  time  storage key    the key becomes due when the collector's horizon reaches this time
+
+A write makes its key due in the same batch, unless it stores one plain value without a TTL. Rows are only reminders: a
+needless one costs a read, and the scrub replaces a missing one.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final
+
+from quorate.base.keyspace import is_storage_key
+from quorate.base.limits import MIB, SWEEP_CHUNK_RECORDS
+from quorate.base.ports import Engine, Space
+from quorate.replica.tombstones.permanent import is_permanent
+from quorate.storage.commit_queue import CommitQueue, no_waiter
+from quorate.storage.envelope import HEADER_BYTES
+
+_KEYS: Final = b"due key "
+_TIMERS: Final = b"due timer "
+_RECENT_BYTES_MAX: Final = 2 * MIB
+_ENTRY_BYTES: Final = 100
+"""Estimated memory of a key in a set, in addition to its length."""
+
+
+def _timer(time_ms: int, key: bytes) -> bytes:
+    return _TIMERS + max(0, time_ms).to_bytes(8, "big") + key
+
+
+class DueKeys:
+    """Changes join the commit queue's next batch. Methods that read raise `StorageError`."""
+
+    def __init__(self, engine: Engine, commits: CommitQueue, partitions: int) -> None:
+        self._engine = engine
+        self._commits = commits
+        self._partitions = partitions
+        self._recent: set[bytes] = set()
+        """Some keys that are known to be due. Their further writes need no row."""
+        self._recent_bytes = 0
+        self._first_timer = _TIMERS
+        """No timer sorts before this. Scans begin here, because the engine is slow to skip removed rows."""
+        commits.note_due = self._note_writes
+
+    def _note_writes(self, written: dict[bytes, bytes | None]) -> None:
+        for key, stored in written.items():
+            if stored is not None and key not in self._recent and not is_permanent(stored, HEADER_BYTES):
+                self.add(key)
+
+    def add(self, key: bytes) -> None:
+        if not is_storage_key(key, self._partitions):
+            return  # The pages of large collections have their own collector.
+        if self._recent_bytes >= _RECENT_BYTES_MAX:
+            self._recent, self._recent_bytes = set(), 0
+        self._recent.add(key)
+        self._recent_bytes += _ENTRY_BYTES + len(key)
+        self._commits.put_meta(_KEYS + key, b"")
+
+    def remove(self, key: bytes) -> None:
+        """Call this in the iteration of the event loop that has read the record, or a newer write would be missed."""
+        self._recent.discard(key)
+        self._commits.put_meta(_KEYS + key, None)
+
+    def set_timer(self, key: bytes, time_ms: int) -> None:
+        row = _timer(time_ms, key)
+        self._first_timer = min(self._first_timer, row)
+        self._commits.put_meta(row, b"")
+
+    def commit(self) -> None:
+        self._commits.wait(False, no_waiter, None)
+
+    def fire_timers(self, horizon_ms: int) -> bool:
+        """Make some keys due whose timers are before `horizon_ms`. Returns False if there are none."""
+        self._commits.flush()
+        rows = self._rows(self._first_timer, _timer(horizon_ms, b""))
+        for row in rows:
+            self._commits.put_meta(row, None)
+            self.add(row[len(_TIMERS) + 8 :])
+            self._first_timer = row + b"\0"
+        self.commit()
+        return bool(rows)
+
+    def between(self, start: bytes, end: bytes) -> list[bytes]:
+        """The first due keys with start ≤ key < end."""
+        return [row[len(_KEYS) :] for row in self._rows(_KEYS + start, _KEYS + end)]
+
+    def _rows(self, start: bytes, end: bytes) -> list[bytes]:
+        return [row for row, _ in islice(self._engine.scan(Space.META, start, end), SWEEP_CHUNK_RECORDS)]

@@ -1,0 +1,84 @@
+"""Recognises the commonest record, one plain value without a TTL, in its msgpack encoding.
+
+Every write of a replica runs this test. Compiled, it costs a fraction of decoding the record.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from quorate.dynamo.versions.record_types import TOMBSTONE
+from quorate.values.registers.registers import may_have_pending
+
+if TYPE_CHECKING:
+    from mypy_extensions import i64
+
+_MAP: Final = 0x80
+_ARRAY: Final = 0x90
+_TEXT: Final = 0xA0
+"""A short map, array or string begins with one of these bytes plus its length."""
+_NIL: Final = 0xC0
+_BYTES_8: Final = 0xC4
+_BYTES_32: Final = 0xC6
+_UINT_8: Final = 0xCC
+_UINT_64: Final = 0xCF
+_TEXT_8: Final = 0xD9
+_ARRAY_16: Final = 0xDC
+_RECORD_FIELDS: Final = 3
+_KIND_FIELD: Final = 5
+"""The position of `Sibling.kind`, which `expiry_ms` follows."""
+
+
+def is_permanent(encoded: bytes, start: i64) -> bool:
+    """True if the record in `encoded[start:]` has one value, and no TTL, elements or open transaction.
+
+    False proves nothing: it is also the answer for rare encodings.
+    """
+    try:
+        if encoded[start] != _ARRAY + _RECORD_FIELDS and may_have_pending(encoded[start : start + 1] + encoded[-1:]):
+            return False
+        at: i64 = _skip(encoded, start + 1, 1)
+        if encoded[at] != _ARRAY + 1:
+            return False
+        fields: i64 = encoded[at + 1] - _ARRAY
+        at = _skip(encoded, at + 2, _KIND_FIELD)
+        if fields < _KIND_FIELD + 2 or encoded[at] == TOMBSTONE:
+            return False
+        at = _skip(encoded, at, 1)
+        return encoded[at] == 0 and encoded[_skip(encoded, at, fields - _KIND_FIELD - 1)] == _ARRAY
+    except IndexError:
+        return False
+
+
+def _skip(encoded: bytes, at: i64, count: i64) -> i64:
+    """The position after the `count` values that begin at `at`, or the end if one has an unexpected type."""
+    while count:
+        first: i64 = encoded[at]
+        at += 1
+        count -= 1
+        if first < _MAP:
+            continue
+        if _UINT_8 <= first <= _UINT_64:
+            at += 1 << (first - _UINT_8)
+        elif first < _ARRAY:
+            count += 2 * (first - _MAP)
+        elif first < _TEXT:
+            count += first - _ARRAY
+        elif first < _NIL:
+            at += first - _TEXT
+        elif _BYTES_8 <= first <= _BYTES_32 or first == _TEXT_8:
+            width: i64 = 1 if first == _TEXT_8 else 1 << (first - _BYTES_8)
+            at += width + _number(encoded, at, width)
+        elif first == _ARRAY_16:
+            count += _number(encoded, at, 2)
+            at += 2
+        else:
+            return len(encoded)
+    return at
+
+
+def _number(encoded: bytes, at: i64, width: i64) -> i64:
+    number: i64 = 0
+    for place in range(at, at + width):
+        number = number << 8 | encoded[place]
+    return number
