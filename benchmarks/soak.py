@@ -122,7 +122,6 @@ def sample(nodes: Nodes, sessions: Sessions, latencies_s: list[float], at_s: flo
     return {
         "at_s": round(at_s),
         "keys": sessions.written - own["counters"].get("records_collected", 0),
-        "keys_at_last_sweep": own["sweep"]["records_of_last_pass"],
         "backlog": own["sweep"]["backlog"],
         "disk_mib": round(disk_bytes(nodes) / MIB),
         "memory_mib": round(resident_bytes(nodes) / MIB),

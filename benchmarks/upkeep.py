@@ -23,11 +23,11 @@ BATCH_KEYS = 500
 WAIT_S_MAX = 3_600
 
 
-def wait_until(holds: Callable[[], bool]) -> None:
-    for _ in range(WAIT_S_MAX):
+def wait_until(holds: Callable[[], bool], pause_s: float = 1) -> None:
+    for _ in range(int(WAIT_S_MAX / pause_s)):
         if holds():
             return
-        time.sleep(1)
+        time.sleep(pause_s)
     raise SystemExit("the work did not end within an hour")
 
 
@@ -64,8 +64,10 @@ def measure(fleet: Fleet, keys: int, conflicts: str) -> None:
     show("DBSIZE", client.dbsize)
     show("export", lambda: quorate("export", "b", str(fleet.plan.path / "export")))
     fleet.candidate(4, "n1")
-    show("join", lambda: quorate("join", "n4", "--yes"))
-    show("clean-up", lambda: wait_until(is_cleaned_up))
+    join = [*QUORATE, "join", "n4", "--yes", "--node", fleet.clients["n1"]]
+    with subprocess.Popen(join, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
+        show("join", lambda: wait_until(lambda: "handing over" in (fleet.plan.path / "n1.log").read_text(), 0.02))
+        show("clean-up", lambda: wait_until(is_cleaned_up))
     show("index", build_index)
 
 

@@ -213,7 +213,7 @@ LOWERED_KEYS = [b"k%d" % index for index in range(60)]
 @pytest.mark.parametrize("hours", [1, 2 * GRACE_HOURS])
 @pytest.mark.parametrize("absent", ["lost its disk", "was away"])
 def test_values_of_any_age_survive_a_lower_n(absent: str, hours: float, n: int) -> None:
-    cluster = SmallCluster(options=NodeOptions(sweep_interval_ms=10_000), anti_entropy=True)
+    cluster = SmallCluster(options=NodeOptions(sweep_interval_ms=10_000, scrub_interval_ms=10_000), anti_entropy=True)
     if absent == "was away":
         cluster.kill(2)
     for key in LOWERED_KEYS:

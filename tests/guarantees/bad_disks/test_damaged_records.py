@@ -180,6 +180,7 @@ def test_a_bad_object_among_many_is_passed_over_and_repaired(bad: bytes) -> None
     place = next(place for place in data if place[0] == Space.DATA and place[1].endswith(b"victim"))
     data[place] = bad
     cluster.wait(hours=GRACE_HOURS + 1)
+    run(cluster.nodes[1].scrub.scrub_once())
     collect(cluster)
     assert all(gone(cluster, key) for key in KEYS)
     assert cluster.nodes[1].scrub.passes == 1

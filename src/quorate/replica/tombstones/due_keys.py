@@ -1,5 +1,4 @@
-"""Lists the keys that may need garbage collection, so that the sweep need not read the others. It has two kinds of
-rows:
+"""Lists the keys that may need garbage collection, so that the sweep need not read the others. Its rows are:
 
     "due key "    storage key          the next sweep examines this key
     "due timer "  time  storage key    the key becomes due when the collector's horizon reaches this time

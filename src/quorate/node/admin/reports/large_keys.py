@@ -103,7 +103,7 @@ class LargeKeys(Component):
         try:
             record = decode_record(body)
         except msgspec.DecodeError:
-            return  # Skip the undecodable record. `node.upkeep.tombstones.sweep` reports it.
+            return  # Skip the undecodable record. `node.upkeep.scrub` reports it.
         if not record.elements and len(key) + sum([len(one.value) for one in record.siblings]) <= self._floor_bytes:
             return
         _, bucket, name = split_storage_key(key)
@@ -123,7 +123,7 @@ class LargeKeys(Component):
 
     async def _search_partitions(self) -> None:
         """Search the partitions of which this node is the first reachable replica. A disk error ends the search;
-        `node.upkeep.tombstones.sweep` reports the error."""
+        `node.upkeep.scrub` reports the error."""
         partitions = self._view.ring.partitions
         with suppress(StorageError):
             for partition in range(partitions):

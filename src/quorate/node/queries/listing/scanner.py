@@ -171,7 +171,7 @@ class Scanner:
             self._storage.records.on_damaged(stored_key)
             return ScannedKey(key, UNKNOWN_DIGEST, True), None
         except msgspec.DecodeError:
-            # The checksum is right, so the record was already invalid when stored. `node.upkeep.tombstones.sweep`
+            # The checksum is right, so the record was already invalid when stored. `node.upkeep.scrub`
             # reports it.
             return ScannedKey(key, UNKNOWN_DIGEST, False), None
 

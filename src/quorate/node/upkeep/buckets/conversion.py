@@ -327,7 +327,7 @@ async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: 
 
 
 def _is_record(body: bytes) -> bool:
-    """True if `body` can be decoded. Undecodable records are skipped here; `node.upkeep.tombstones.sweep` and hinted
+    """True if `body` can be decoded. Undecodable records are skipped here; `node.upkeep.scrub` and hinted
     handoff log them."""
     try:
         decode_record(body)

@@ -1,0 +1,67 @@
+"""A listing skips empty partitions, and misses no key for it."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.base.failure import Failure
+from quorate.interface.store import KeysRequest
+from quorate.node.queries.listing.messages import RootsAsk, Scan
+from tests.unit.collecting import deleted, lose_hints
+from tests.unit.small_cluster import SmallCluster
+
+
+def page(cluster, *options):
+    return cluster.call(lambda reply: cluster.nodes[1].keys(KeysRequest(b"b", *options), reply))
+
+
+def listed(cluster, prefix=b"", limit=100):
+    cluster.sent.clear()
+    pages = [page(cluster, prefix, limit)]
+    while pages[-1].cursor:
+        pages.append(page(cluster, prefix, limit, pages[-1].cursor))
+    return sorted(key for one in pages for key in one.keys)
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_partitions_without_live_keys_are_scanned_only_after_a_write(conflicts):
+    cluster = SmallCluster(partitions=128)
+    cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, reply))
+    cluster.world.run(3_000)
+    for number in range(10):
+        deleted(cluster, b"%d" % number)
+    assert listed(cluster) == []
+    cluster.put(2, b"7", b"v")
+    assert listed(cluster) == [b"7"]
+    assert [len(message.positions) for _, _, message in cluster.sent if isinstance(message, Scan)] == [1]
+
+
+@pytest.mark.parametrize("level", [10, 11])
+def test_other_prefixes_and_page_sizes_hide_no_key(level):
+    cluster, keys = SmallCluster(size=5, partitions=128, level=level), [b"a", b"b", b"c{t}1", b"c{t}2", b"d"]
+    for key in keys:
+        cluster.put(1, key, b"v")
+    assert listed(cluster, b"a") == [b"a"]
+    assert listed(cluster, limit=1) == listed(cluster) == keys
+    assert any(isinstance(message, RootsAsk) for _, _, message in cluster.sent) == (level == 11)
+
+
+def test_a_key_that_the_coordinator_has_missed_is_listed():
+    cluster = SmallCluster(partitions=128)
+    assert listed(cluster) == []
+    cluster.isolate(1)
+    cluster.put(2, b"k", b"v")
+    assert isinstance(page(cluster), Failure)
+    lose_hints(cluster, 2)
+    cluster.heal()
+    cluster.world.run(3_000)
+    assert listed(cluster) == [b"k"]
+
+
+def test_a_clock_that_was_ahead_hides_no_key():
+    cluster = SmallCluster(partitions=128)
+    cluster.put(1, b"k", b"v", ttl_ms=60_000)
+    cluster.wait(hours=1)
+    assert listed(cluster) == []
+    cluster.wait(hours=-1)
+    assert listed(cluster) == [b"k"]
