@@ -1,7 +1,10 @@
 """The local storage of a full node: the paper's stores (`dynamo.store.storage`), and those of all other features."""
 
 from __future__ import annotations
+
 from collections.abc import Callable
+from typing import Any
+
 from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.errors import StorageError
 from quorate.base.feature_level import LEVEL_0_12
@@ -34,7 +37,6 @@ from quorate.replica.saved_trees import SavedTrees
 from quorate.replica.tombstones.due_keys import DueKeys
 from quorate.replica.tombstones.stamp_store import load_stamps
 from quorate.replica.values import NodeValues
-from typing import Any
 
 
 class NodeStorage(Storage):

@@ -251,6 +251,20 @@ def test_items_expire_in_a_table_whose_bucket_was_just_found_empty(cluster: Tabl
     assert cluster.items() == []
 
 
+def test_the_expiry_reads_only_expired_items(cluster: TableCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster.create()
+    for number in range(5):
+        cluster.ask("PutItem", Item=item(pk=str(number), ends=cluster.ports[1].wall_ms() // 1000 + 10**6))
+    expire_now(cluster, TABLE)
+    expire, read = Upkeep._expire, []
+    monkeypatch.setattr(Upkeep, "_expire", lambda *given: read.extend(given[3]) or expire(*given))
+    cluster.keep_up()
+    assert [one["pk"]["S"] for one in read] == ["old"] and len(cluster.items()) == 5
+    cluster.ask("UpdateTimeToLive", TimeToLiveSpecification={"Enabled": False, "AttributeName": "ends"})
+    cluster.keep_up()
+    assert not cluster.nodes[1].view.metadata.indexes
+
+
 def test_a_large_table_does_not_delay_the_expiry_in_a_small_one(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, read = TableCluster(1), []
     for name, count in (("large", 12), ("small", 0)):
@@ -258,6 +272,7 @@ def test_a_large_table_does_not_delay_the_expiry_in_a_small_one(monkeypatch: pyt
         expire_now(cluster, name)
         for number in range(count):
             cluster.ask("PutItem", TableName=name, Item=item(pk=str(number)))
+    cluster.wait(hours=6)  # A count is due, which reads all items.
     expire = Upkeep._expire
     monkeypatch.setattr(limits, "LISTED_ITEMS_MAX", 2)
     monkeypatch.setattr(Upkeep, "_expire", lambda *given: read.append(given[2].name) or expire(*given))

@@ -77,6 +77,16 @@ def test_fields_of_a_hash_have_their_own_events() -> None:
 
 
 @pytest.mark.extended
+def test_a_large_hash_announces_each_expiry_of_a_field() -> None:
+    cluster = Servers()
+    writer = cluster.client(1, "HSET h " + " ".join(f"f{number} v" for number in range(3_000)))
+    listener = subscriber(cluster)
+    for number in (1, 2, 3):
+        writer.call(f"HPEXPIRE h {500 * number} FIELDS 1 f{number}")
+    assert listener.events(2_500) == ["hexpire h"] * 3 + ["hexpired h"] * 3
+
+
+@pytest.mark.extended
 @BOTH_KINDS
 def test_expiries_outlast_a_failure_and_a_restart_and_moved_keys_are_silent(conflicts: Any) -> None:
     cluster = Servers(conflicts, anti_entropy=True)

@@ -13,6 +13,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.versions.record import TOMBSTONE, Element, Record, Sibling, encode_record
 from quorate.replica.tombstones.permanent import is_permanent
 from quorate.values.pages.page_set import PAGES
+from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, deleted, gone, sweep
 from tests.unit.redis_cluster import RedisCluster
 from tests.unit.small_cluster import SmallCluster
@@ -53,7 +54,7 @@ def idle_reads(keys):
         cluster.put(1, b"plain%d" % number, b"v")
         cluster.put(1, b"expiring%d" % number, b"v", ttl_ms=HOUR_MS)
         cluster.delete(1, b"deleted%d" % number, cluster.put(1, b"deleted%d" % number, b"v").context)
-    cluster.world.run(120_000)
+    cluster.world.run(2 * EXPIRED_KEPT_MS)  # The deduplication entries of these writes are gone by then.
     reads = count_reads(cluster.engines[1])
     cluster.world.run(600_000)
     return reads
