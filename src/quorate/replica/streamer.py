@@ -2,7 +2,7 @@
 
 A background *job*, such as tombstone removal, uses up to four steps. A *copy* is a local record or hint.
 
-1. Scan: `records`, `named`, `hints` and `buckets` read the store in bounded chunks, for use in `async for`.
+1. Scan: `records`, `snapshot`, `named`, `hints` and `buckets` read the store in bounded chunks, for `async for`.
 2. Compare: `ask_holders` sends the digests of copies to replicas, and `fetch` reads the replicas' records.
 3. Send: `send` and `store_here` merge a copy into replicas.
 4. Act: `remove` deletes a copy, unless it has changed since the scan.
@@ -15,6 +15,7 @@ which the job gets it. Other work runs between any two chunks. A scan that ends 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from typing import Final, Generic, TypeVar
 
 import msgspec
@@ -34,6 +35,7 @@ from quorate.replica.bucket_ranges import first_bucket
 from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import digest_of, unpack
+from quorate.storage.scans import Cursor, Slice
 
 CHUNK_RECORDS: Final = HOLDS_ENTRIES_MAX
 """The most records or hints in a chunk, chosen so that one `ask_holders` request can list a whole chunk."""
@@ -42,6 +44,8 @@ CHUNK_PARTITIONS: Final = 8
 spends time skipping removed keys."""
 CHUNK_BUCKETS: Final = 16
 """The `buckets` scan yields to the event loop after this many seeks."""
+SNAPSHOT_CHUNKS: Final = 64
+"""`snapshot` takes a new one after this many chunks, because a snapshot holds memory and files."""
 
 T = TypeVar("T")
 
@@ -56,6 +60,10 @@ def range_of(prefix: bytes) -> Range:
 def partition_range(first: int, end: int) -> Range:
     """The range of the partitions from `first` up to, but not including, `end`."""
     return first.to_bytes(2, "big"), end.to_bytes(2, "big")
+
+
+def _end_of_scan(start: bytes, end: bytes) -> bytes:
+    return min(end, ((start[0] << 8 | start[1]) + CHUNK_PARTITIONS).to_bytes(2, "big"))
 
 
 class Copy(msgspec.Struct, frozen=True, gc=False):
@@ -78,6 +86,17 @@ class Chunk:
         self.absent: list[bytes] = []
         """The keys given to `named` that have no intact record."""
         self.size_bytes = 0
+
+    def add(self, key: bytes, stored: bytes) -> bool:
+        """Add a stored record. Returns False if it is damaged."""
+        self.size_bytes += len(key) + len(stored)
+        try:
+            digest, _, body = unpack(key, stored)
+        except DamagedRecord:
+            self.damaged.append(key)
+            return False
+        self.copies.append(Copy(key, digest, body))
+        return True
 
     @property
     def count(self) -> int:
@@ -116,9 +135,14 @@ class RangeStreamer:
         """
         return _Scan(self, self._record_chunks(ranges), pace or self.admit)
 
-    def named(self, keys: list[bytes]) -> _Scan[Chunk]:
-        """Read the records of `keys`, bypassing the cache. The caller limits the rate."""
-        return _Scan(self, self._named_chunks(keys), lambda chunk: pause(self._ports, 0))
+    def snapshot(self, keys: Range, pace: Pace | None = None) -> _Scan[Chunk]:
+        """Like `records`, but the engine reads ahead, so it waits for the disk far less. A copy may be outdated."""
+        return _Scan(self, self._snapshot_chunks(*keys), pace or self.admit)
+
+    def named(self, keys: list[bytes], writes: bool = False) -> _Scan[Chunk]:
+        """Read the records of `keys`, bypassing the cache. Pass `writes` to change them. The caller limits the rate."""
+        warm = self._storage.cold_reads.records(keys, writes)
+        return _Scan(self, self._named_chunks(keys), lambda chunk: pause(self._ports, 0), warm)
 
     def hints(self, replica: int, prefix: bytes = b"", pace: Pace | None = None) -> _Scan[Chunk]:
         """Scan the hints for `replica` whose storage keys begin with `prefix`. Damaged hints are only listed; hinted
@@ -146,9 +170,33 @@ class RangeStreamer:
         await admission(self._ports, self._background, operations)
         await pause(self._ports, delay_ms)
 
+    def begin_slice(self) -> Slice:
+        return Slice(self._ports.engine)
+
+    def _snapshot_chunks(self, start: bytes, end: bytes) -> Iterator[Chunk]:
+        while start < end:
+            self._storage.commits.flush()
+            cursor = Cursor(self._ports.engine, Space.DATA, start, _end_of_scan(start, end))
+            for _ in range(SNAPSHOT_CHUNKS):
+                chunk = Chunk()
+                for key, stored in cursor.read(CHUNK_RECORDS):
+                    chunk.add(key, stored)
+                self._report(chunk.damaged)
+                yield chunk
+                if cursor.is_done:
+                    break
+            start = cursor.position
+
+    def _report(self, damaged: list[bytes]) -> None:
+        """Read these records again, which reports those that are still damaged."""
+        for key in damaged:
+            self._storage.cache.forget(key)
+            with suppress(DamagedRecord):
+                self._storage.records.read(key, remember=False)
+
     def _record_chunks(self, ranges: Iterable[Range]) -> Iterator[Chunk]:
         """Read `ranges` in chunks. Small ranges share a chunk, and each seek counts as a record towards its limit."""
-        chunk, seeks = Chunk(), 0
+        chunk, seeks, time = Chunk(), 0, self.begin_slice()
         for start, end in ranges:
             position = start
             while position < end:
@@ -156,26 +204,20 @@ class RangeStreamer:
                     self._storage.commits.flush()
                 position = self._read_into(chunk, position, end)
                 seeks += 1
-                if position < end or chunk.count + seeks >= CHUNK_RECORDS:
+                if position < end or chunk.count + seeks >= CHUNK_RECORDS or time.is_over():
                     yield chunk
-                    chunk, seeks = Chunk(), 0
+                    chunk, seeks, time = Chunk(), 0, self.begin_slice()
         if seeks:
             yield chunk
 
     def _read_into(self, chunk: Chunk, start: bytes, end: bytes) -> bytes:
         """Add records from `start` on to `chunk`, until it is full. Returns where to continue."""
-        end = min(end, ((start[0] << 8 | start[1]) + CHUNK_PARTITIONS).to_bytes(2, "big"))
-        room = CHUNK_RECORDS - chunk.count
+        end, room, time = _end_of_scan(start, end), CHUNK_RECORDS - chunk.count, self.begin_slice()
         for key, stored in self._ports.engine.scan(Space.DATA, start, end):
-            try:
-                digest, _, body = unpack(key, stored)
-                chunk.copies.append(Copy(key, digest, body))
-            except DamagedRecord:
+            if not chunk.add(key, stored):
                 self._storage.records.on_damaged(key)
-                chunk.damaged.append(key)
-            chunk.size_bytes += len(key) + len(stored)
             room -= 1
-            if not room or chunk.size_bytes >= SCAN_CHUNK_BYTES:
+            if not room or chunk.size_bytes >= SCAN_CHUNK_BYTES or time.ends_before_row():
                 return key + b"\0"
         return end
 
@@ -258,12 +300,20 @@ class RangeStreamer:
 
 
 class _Scan(Generic[T]):
-    """Yields the items of `reads`, and awaits `pace` after each.
+    """Yields the items of `reads`, and awaits `pace` after each. It rests longer if it had to wait for the disk.
 
     It is not an async generator, because asyncio would start a task to close one that is abandoned.
     """
 
-    def __init__(self, streamer: RangeStreamer, reads: Iterator[T], pace: Callable[[T], Awaitable[None]]) -> None:
+    def __init__(
+        self,
+        streamer: RangeStreamer,
+        reads: Iterator[T],
+        pace: Callable[[T], Awaitable[None]],
+        warm: Wait[bool] | None = None,
+    ) -> None:
+        self._warm = warm
+        self._rest_ms = 0.0
         self._streamer = streamer
         self._reads = reads
         self._pace = pace
@@ -275,9 +325,15 @@ class _Scan(Generic[T]):
     async def __anext__(self) -> T:
         if self._last is not None:
             await self._pace(self._last)
+        elif self._warm is not None:
+            await self._warm
+        if self._rest_ms:
+            await self._streamer.rest(0, self._rest_ms)
         if self._streamer.stopped:
             await Wait(lambda resume: None)
+        time = self._streamer.begin_slice()
         self._last = next(self._reads, None)
+        self._rest_ms = time.rest_ms()
         if self._last is None:
             raise StopAsyncIteration
         return self._last

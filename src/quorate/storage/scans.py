@@ -38,6 +38,17 @@ class Slice:
         return min(_REST_PER_WAIT * (self._reads.waited_ms - self._began_ms), _REST_MS_MAX)
 
 
+def first_rows(engine: Engine, space: Space, start: bytes, end: bytes, rows_max: int) -> list[tuple[bytes, bytes]]:
+    """One slice of a range as it is now. It is empty only if the range is. Raises `StorageError`."""
+    time, found, size_bytes = Slice(engine), [], 0
+    for row in engine.scan(space, start, end) if start < end else ():
+        found.append(row)
+        size_bytes += len(row[1])
+        if len(found) >= rows_max or size_bytes >= SCAN_CHUNK_BYTES or time.ends_before_row():
+            break
+    return found
+
+
 class Cursor:
     """Reads a long range slice by slice, with one iterator, so that the engine can read ahead.
 

@@ -14,20 +14,19 @@ use at any time during the wait, and removes the sealed entries.
 """
 
 from __future__ import annotations
+
+import logging
+from typing import Final
+
+import msgspec
+
 from quorate.base.errors import StorageError
 from quorate.base.keyspace import prefix_end
-from quorate.base.limits import KIB
-from quorate.base.limits import PAGES_KEPT_MS
-from quorate.base.limits import SCAN_CHUNK_BYTES
-from quorate.base.limits import SCAN_CHUNK_RECORDS
+from quorate.base.limits import KIB, PAGES_KEPT_MS, SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space
-from quorate.dynamo.store.hint import hint_key
-from quorate.dynamo.store.hint import unpack_hint
-from quorate.dynamo.store.journal import has_whole_batches
+from quorate.dynamo.store.hint import hint_key, unpack_hint
 from quorate.dynamo.versions.record_types import Record
-from quorate.net.waits import Wait
-from quorate.net.waits import admission
-from quorate.net.waits import pause
+from quorate.net.waits import Wait, admission, pause
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.pages.transfer import PageTransfer
@@ -35,19 +34,9 @@ from quorate.node.upkeep.scrub_schedule import ScrubSchedule
 from quorate.replica.pages.store import Guard
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.scans import Slice
-from quorate.values.pages.layout import paged_bytes
-from quorate.values.pages.layout import paged_rows
-from quorate.values.pages.layout import roots_in
+from quorate.values.pages.layout import paged_bytes, paged_rows, roots_in
 from quorate.values.pages.page_log import LOGS
-from quorate.values.pages.page_set import ID_BYTES
-from quorate.values.pages.page_set import LEAF
-from quorate.values.pages.page_set import PAGES
-from quorate.values.pages.page_set import children_in
-from quorate.values.pages.page_set import id_of
-from quorate.values.pages.page_set import page_key
-from typing import Final
-import logging
-import msgspec
+from quorate.values.pages.page_set import ID_BYTES, LEAF, PAGES, children_in, id_of, page_key
 
 log: Final = logging.getLogger(__name__)
 

@@ -3,7 +3,7 @@
 It verifies each record's checksum on the disk, and anti-entropy then restores a damaged one. It also shows each record
 to the sweep, which so learns of the tombstones and TTLs that an older release has stored.
 
-A bucket that becomes last-write-wins is scrubbed immediately, which drops its extra siblings.
+A bucket that becomes last-write-wins is scrubbed and swept immediately, which drops its extra siblings.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class Scrub(Component):
 
     async def _walk(self, keys: Range, pace: Pace | None = None) -> None:
         """Scrub the records in a range. Raises `StorageError`."""
-        async for chunk in self._streamer.records([keys], pace):
+        async for chunk in self._streamer.snapshot(keys, pace):
             for key in self._sweep.review(chunk):
                 self._storage.due_keys.add(key)
             self._storage.due_keys.commit()
@@ -112,6 +112,7 @@ class Scrub(Component):
                     await self._walk(range_of(start))
                 except StorageError as error:
                     log.error("siblings in partition %d could not be looked for: %s", partition, error)
+        self._sweep.task.hurry()
 
     def on_ring(self) -> None:
         if self._view.ring.transition is not None:

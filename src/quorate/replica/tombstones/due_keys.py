@@ -9,7 +9,6 @@ needless one costs a read, and the scrub replaces a missing one.
 
 from __future__ import annotations
 
-from itertools import islice
 from typing import Final
 
 from quorate.base.keyspace import is_storage_key
@@ -18,6 +17,7 @@ from quorate.base.ports import Engine, Space
 from quorate.replica.tombstones.permanent import is_permanent
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.envelope import HEADER_BYTES
+from quorate.storage.scans import first_rows
 
 _KEYS: Final = b"due key "
 _TIMERS: Final = b"due timer "
@@ -87,4 +87,4 @@ class DueKeys:
         return [row[len(_KEYS) :] for row in self._rows(_KEYS + start, _KEYS + end)]
 
     def _rows(self, start: bytes, end: bytes) -> list[bytes]:
-        return [row for row, _ in islice(self._engine.scan(Space.META, start, end), SWEEP_CHUNK_RECORDS)]
+        return [row for row, _ in first_rows(self._engine, Space.META, start, end, SWEEP_CHUNK_RECORDS)]

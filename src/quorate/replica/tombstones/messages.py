@@ -13,6 +13,7 @@ from quorate.base.limits import (
 from quorate.base.ranges import (
     Count,
     Hash,
+    Partition,
     Small,
     StorageKey,
 )
@@ -110,3 +111,14 @@ class HoldsAsk(PeerRequest, frozen=True, tag=46):
     def check(self, checks: Checks) -> None:
         checks.keys(key for key, _ in self.entries)
         check_stamp(checks, self.stamp)
+
+
+class HoldsTreesAsk(PeerRequest, frozen=True, tag=248):
+    """Like `HoldsAsk`, for all records of some Merkle trees. An entry is (partition, scheme, root)."""
+
+    entries: Annotated[list[tuple[Partition, Count, Hash]], Meta(max_length=HOLDS_ENTRIES_MAX)]
+
+    replies = (HoldsReply,)
+
+    def check(self, checks: Checks) -> None:
+        checks.partitions(partition for partition, _, _ in self.entries)

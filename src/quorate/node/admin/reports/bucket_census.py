@@ -35,6 +35,7 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.replica.bucket_ranges import bucket_prefix, first_bucket
 from quorate.storage.envelope import unpack
+from quorate.storage.scans import Slice
 from quorate.values.expiry.key_epochs import key_epoch_of
 from quorate.values.pages.layout import member_bytes
 from quorate.values.versions.algebra import live_siblings
@@ -224,13 +225,14 @@ class BucketCensus(Component):
     async def _seek(self, heads: list[tuple[bytes, int]], partition: int, start: bytes, end: bytes) -> None:
         """Find the partition's first bucket at or after `start`, and push it onto the heap `heads`."""
         begin = partition.to_bytes(2, "big")
+        time = Slice(self._ports.engine)
         if start < end and (prefix := first_bucket(self._ports.engine, begin + start, begin + end)):
             heapq.heappush(heads, (prefix[2:], partition))
-        await self._spend(SEEK_RECORDS)
+        await self._spend(SEEK_RECORDS, time)
 
-    async def _spend(self, records: int) -> None:
+    async def _spend(self, records: int, time: Slice) -> None:
         self._work += records
-        if self._work >= CHUNK_RECORDS:
+        if self._work >= CHUNK_RECORDS or time.rest_ms():
             self._work = 0
             await pause(self._ports, 0)
 
@@ -243,15 +245,16 @@ class BucketCensus(Component):
         start = prefix = begin + position
         while start.startswith(prefix):
             records, size_bytes = tally.records, tally.size_bytes
-            start = self._count_chunk(prefix, start, begin + end, tally)
+            time = Slice(self._ports.engine)
+            start = self._count_chunk(prefix, start, begin + end, tally, time)
             in_bytes = (tally.size_bytes - size_bytes) * CHUNK_RECORDS // SCAN_CHUNK_BYTES
-            await self._spend(SEEK_RECORDS + max(tally.records - records, in_bytes))
+            await self._spend(SEEK_RECORDS + max(tally.records - records, in_bytes), time)
         if following := bucket_prefix(start):
             heapq.heappush(heads, (following[2:], partition))
         elif start:
             await self._seek(heads, partition, start[2:], end)
 
-    def _count_chunk(self, prefix: bytes, start: bytes, end: bytes, tally: _Tally) -> bytes:
+    def _count_chunk(self, prefix: bytes, start: bytes, end: bytes, tally: _Tally, time: Slice) -> bytes:
         """Count one chunk of the records under `prefix`. Returns the key at which to continue, which may be in the next
         bucket. Empty if no key is left before `end`."""
         now_ms, bytes_max = self._ports.clock.wall_ms(), tally.size_bytes + SCAN_CHUNK_BYTES
@@ -259,6 +262,6 @@ class BucketCensus(Component):
             if not key.startswith(prefix):
                 return key
             tally.add(key, stored, now_ms)
-            if tally.records % CHUNK_RECORDS == 0 or tally.size_bytes >= bytes_max:
+            if tally.records % CHUNK_RECORDS == 0 or tally.size_bytes >= bytes_max or time.ends_before_row():
                 return key + b"\0"
         return b""

@@ -17,8 +17,13 @@ import msgspec
 from xxhash import xxh32_intdigest
 
 from quorate.base.errors import StorageError
-from quorate.base.keyspace import ALL_BUCKETS, bucket_name, is_storage_key, prefix_end, storage_key
-from quorate.base.limits import SCAN_CHUNK_BYTES
+from quorate.base.keyspace import (
+    ALL_BUCKETS,
+    bucket_name,
+    bucket_of_storage_key,
+    prefix_end,
+    storage_key,
+)
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.answers import answer, numbered, serve
 from quorate.dynamo.ring.buckets import DEFAULTS
@@ -31,7 +36,9 @@ from quorate.node.admin.reports.messages import CountAsk, CountReply
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.replica.bucket_ranges import first_bucket
+from quorate.replica.tombstones.permanent import is_permanent
 from quorate.storage.envelope import unpack
+from quorate.storage.scans import Cursor, Slice
 from quorate.values.expiry.key_epochs import lives
 from quorate.values.versions.algebra import resolve_last_write_wins
 
@@ -45,6 +52,8 @@ class _Tally:
     def __init__(self) -> None:
         self.counts: Counter[bytes] = Counter()
         self.fingerprint = 0
+        self.cursor: Cursor | None = None
+        """The unfinished scan of one bucket in one partition."""
 
 
 class KeyCount(Component):
@@ -121,11 +130,12 @@ class KeyCount(Component):
             start, ends_ms = ask.start, self._ports.clock.monotonic_ms() + PAGE_MS
             self._storage.commits.flush()
             while self._view.serves and self._view.version == ask.ring_version and not self._bootstrap.lacks_writes():
+                time = Slice(self._ports.engine)
                 start = self._step(ask, start, tally)
                 is_full = len(tally.counts) >= BUCKETS_PER_PAGE_MAX
                 if not start or is_full or self._ports.clock.monotonic_ms() >= ends_ms:
                     return CountReply(ask.id, Status.OK, list(tally.counts.items()), start, tally.fingerprint)
-                await pause(self._ports, 0)
+                await pause(self._ports, time.rest_ms())
         except (StorageError, msgspec.DecodeError):
             pass  # Fail the count rather than skip an unreadable record: the key may be live on another replica.
         finally:
@@ -135,6 +145,8 @@ class KeyCount(Component):
     def _step(self, ask: CountAsk, start: bytes, tally: _Tally) -> bytes:
         """Count some keys of one bucket in one partition. Returns where to continue; empty at the end."""
         view = self._view
+        if tally.cursor is not None:
+            return self._count_chunk(tally.cursor, tally)
         prefix = first_bucket(self._ports.engine, start, view.ring.partitions.to_bytes(2, "big"))
         if not prefix:
             return b""
@@ -147,19 +159,20 @@ class KeyCount(Component):
         is_counted = view.bucket_epochs.is_live(stored) and (bucket.serialised or not ask.rank)
         if not is_counted or self._counter(bucket, bucket.placements[partition], ask) != self._ports.number:
             return prefix_end(prefix)
-        return self._count_chunk(max(start, prefix), prefix, bucket, tally)
+        return self._count_chunk(Cursor(self._ports.engine, Space.DATA, max(start, prefix), prefix_end(prefix)), tally)
 
-    def _count_chunk(self, start: bytes, prefix: bytes, bucket: BucketView, tally: _Tally) -> bytes:
-        partitions, now_ms = self._view.ring.partitions, self._ports.clock.wall_ms()
-        size_bytes = 0
-        for index, (key, stored) in enumerate(self._ports.engine.scan(Space.DATA, start, prefix_end(prefix))):
-            if not is_storage_key(key, partitions):
-                continue
-            if index >= CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
-                return key
-            size_bytes += len(stored)
-            record = decode_record(unpack(key, stored)[2])
-            if lives(resolve_last_write_wins(record) if bucket.last_write_wins else record, now_ms):
-                tally.counts[prefix[3:]] += 1
-                tally.fingerprint += xxh32_intdigest(key) if bucket.serialised else 0
-        return prefix_end(prefix)
+    def _count_chunk(self, cursor: Cursor, tally: _Tally) -> bytes:
+        name, now_ms = bucket_of_storage_key(cursor.position), self._ports.clock.wall_ms()
+        bucket = self._view.bucket(name)
+        live = [key for key, stored in cursor.read(CHUNK_RECORDS) if _lives(unpack(key, stored)[2], bucket, now_ms)]
+        tally.counts[name] += len(live)
+        tally.fingerprint += sum(map(xxh32_intdigest, live)) if bucket.serialised else 0
+        tally.cursor = None if cursor.is_done else cursor
+        return cursor.position
+
+
+def _lives(body: bytes, bucket: BucketView, now_ms: int) -> bool:
+    if is_permanent(body, 0):
+        return True
+    record = decode_record(body)
+    return lives(resolve_last_write_wins(record) if bucket.last_write_wins else record, now_ms)

@@ -127,7 +127,7 @@ class LargeKeys(Component):
         partitions = self._view.ring.partitions
         with suppress(StorageError):
             for partition in range(partitions):
-                async for chunk in self._streamer.records([partition_range(partition, partition + 1)], self._pace):
+                async for chunk in self._streamer.snapshot(partition_range(partition, partition + 1), self._pace):
                     for bucket, copies in groupby(chunk.copies, lambda copy: bucket_of_storage_key(copy.key)):
                         for copy in copies if self._is_first_replica(partition, bucket) else ():
                             self._consider(copy.key, copy.body)

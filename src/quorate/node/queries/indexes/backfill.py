@@ -20,6 +20,7 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.queries.indexes.builds import BUILD_BYTES, DONE, ROWS, Build
 from quorate.node.queries.indexes.entries import IndexEntries
+from quorate.storage.scans import Slice
 
 log = logging.getLogger(__name__)
 
@@ -64,6 +65,7 @@ class Backfill(Component):
             for build in builds:
                 if not await self._admitted():
                     return False
+                time = Slice(self._ports.engine)
                 try:
                     if self._entries.builds.get(build.index.id) is build:
                         self._advance(build)
@@ -71,6 +73,8 @@ class Backfill(Component):
                     self._task.record_error(error, f"index '{build.index.name}' of bucket {build.bucket!r}")
                     self._node.storage.pages.restore(error)
                     failed.append(build)
+                if rest_ms := time.rest_ms():
+                    await pause(self._ports, rest_ms)
         return await self._remove_abandoned() and not failed
 
     async def _admitted(self) -> bool:
@@ -81,14 +85,17 @@ class Backfill(Component):
 
     def _advance(self, build: Build) -> None:
         batch: list[WriteOperation] = []
-        position, size_bytes = DONE, 0
+        position, size_bytes, time = DONE, 0, Slice(self._ports.engine)
+        # Keys before the next indexed one have no entries to replace, which saves a read for each.
+        indexed = self._first_row(build.row_of(build.position)) or prefix_end(ROWS)
         for count, (key, stored) in enumerate(self._walk(build)):
-            if count >= SCAN_CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
+            is_late = count > 0 and time.ends_before_row()
+            if count >= SCAN_CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES or is_late:
                 position = key
                 break
             if stored is not None:
                 size_bytes += len(stored)
-                batch += self._entries.changes([build], key, stored)
+                batch += self._entries.changes([build], key, stored, is_new=build.row_of(key) < indexed)
         self._entries.write([*batch, build.moved_to(position)])
         if position == DONE:
             log.info("built index '%s' of bucket '%s'", build.index.name, build.bucket.decode(errors="replace"))

@@ -161,14 +161,16 @@ class IndexEntries:
                 self.on_work()
         return batch
 
-    def changes(self, builds: Sequence[Build], key: bytes, stored: bytes | None) -> list[WriteOperation]:
-        """The writes that bring the rows of `key` up to date with the `stored` record."""
+    def changes(
+        self, builds: Sequence[Build], key: bytes, stored: bytes | None, is_new: bool = False
+    ) -> list[WriteOperation]:
+        """The writes that bring the rows of `key` up to date with the `stored` record. If `is_new`, it has none."""
         body, batch = self._body(key, stored), list[WriteOperation]()
         indexes = [build for build in builds if not build.index.is_feed]
         record = None if body is None else self._record(body)
         try:
             if indexes:
-                batch += self._of_indexes(indexes, key, record, body or b"")
+                batch += self._of_indexes(indexes, key, record, body or b"", is_new=is_new)
             for build in builds:
                 batch += build.changes(key, record) if isinstance(build, Feed) else ()
         except StorageError:
@@ -192,7 +194,13 @@ class IndexEntries:
             return None
 
     def _of_indexes(
-        self, builds: list[Build], key: bytes, record: Record | None, body: bytes, remembers: bool = True
+        self,
+        builds: list[Build],
+        key: bytes,
+        record: Record | None,
+        body: bytes,
+        remembers: bool = True,
+        is_new: bool = False,
     ) -> list[WriteOperation]:
         partition, bucket, name = split_storage_key(key)
         rows, indexes = [build.row_of(key) for build in builds], [build.index for build in builds]
@@ -200,7 +208,8 @@ class IndexEntries:
         if record is not None:
             possible = possible_terms(indexes, key, record, pending_in(body), self._storage.pages.of(key))
         batch: list[WriteOperation] = []
-        for build, row, old, found in zip(builds, rows, self._engine.get_many(Space.META, rows), possible, strict=True):
+        olds = [None] * len(rows) if is_new else self._engine.get_many(Space.META, rows)
+        for build, row, old, found in zip(builds, rows, olds, possible, strict=True):
             terms = {term for term in found if len(term) <= TERM_BYTES_MAX}
             # If this row is damaged, the key's old entries stay. That is safe, because a query verifies each key it
             # finds.

@@ -8,12 +8,16 @@ If any replica cannot answer, nothing is skipped.
 from __future__ import annotations
 
 import struct
-from functools import partial, reduce
-from operator import xor
+from array import array
+from functools import lru_cache, partial, reduce
+from itertools import compress, count
+from operator import or_, xor
 from typing import Final
 
 from quorate.base.feature_level import LEVEL_0_12
+from quorate.base.limits import MIB
 from quorate.dynamo.gossip.answers import answers_with_own, serve
+from quorate.dynamo.ring.view import BucketView
 from quorate.interface.store import KeysRequest
 from quorate.net.messages import Status
 from quorate.node.common.component import Component
@@ -21,23 +25,29 @@ from quorate.node.common.context import NodeContext
 from quorate.node.queries.listing.messages import RootsAsk, RootsReply
 from quorate.node.queries.listing.scanner import Scanner
 
-LISTINGS_MAX: Final = 32
-"""How many different listings a node remembers the empty partitions of."""
+REMEMBERED_BYTES_MAX: Final = 2 * MIB
 
 
 class Survey:
-    """The state of all partitions at the start of a page. A *fingerprint* hashes a partition's roots on all members."""
+    """The Merkle roots of all partitions on each member, at the start of a page."""
 
-    def __init__(self, fingerprints: list[int], when_empty: list[int]) -> None:
-        self._fingerprints, self._when_empty = fingerprints, when_empty
+    def __init__(self, roots: list[bytes], when_empty: list[bytearray]) -> None:
+        self._members = list(zip(roots, when_empty, strict=True))
+        changed = reduce(or_, [int.from_bytes(now) ^ int.from_bytes(then) for now, then in self._members])
+        self._occupied = list(compress(count(), array("Q", changed.to_bytes(len(roots[0])))))
 
     def occupied(self, partitions: range) -> list[int]:
         """Those of `partitions` that may have keys to list."""
-        now, when_empty = self._fingerprints, self._when_empty
-        return [partition for partition in partitions if now[partition] != when_empty[partition]]
+        return [partition for partition in self._occupied if partition in partitions]
 
     def note_empty(self, partition: int) -> None:
-        self._when_empty[partition] = self._fingerprints[partition]
+        root = slice(8 * partition, 8 * partition + 8)
+        for now, then in self._members:
+            then[root] = now[root]
+
+
+def _replica_sets_of(view: BucketView) -> dict[tuple[int, ...], int]:
+    return {placement.read_replicas: partition for partition, placement in enumerate(view.placements)}
 
 
 class EmptyPartitions(Component):
@@ -45,9 +55,10 @@ class EmptyPartitions(Component):
         super().__init__(node)
         self._scanner = scanner
         self._roots = struct.Struct(f">{node.view.ring.partitions}Q")
-        self._when_empty: dict[object, list[int]] = {}
-        """For each recent listing, the fingerprints that the partitions had when it found them empty."""
+        self._when_empty: dict[object, list[bytearray]] = {}
+        """For each recent listing, the roots that the partitions had when it found them empty."""
         self._surveyed_ms = 0
+        self._sets_of = lru_cache(16)(_replica_sets_of)
         serve(self._peers, RootsAsk, self._answer)
 
     async def survey(self, request: KeysRequest, timeout_ms: float) -> Survey | None:
@@ -66,16 +77,16 @@ class EmptyPartitions(Component):
         if self._surveyed_ms < before_ms:
             self._when_empty.clear()  # The clock was ahead, so live keys may have looked expired.
         listing = version, request.bucket, request.prefix, request.start, request.stop, request.among, request.deleted
-        when_empty = self._when_empty.pop(listing, None) or [hash((0,) * len(roots))] * view.ring.partitions
+        when_empty = self._when_empty.pop(listing, None) or [bytearray(len(one)) for one in roots]
         self._when_empty[listing] = when_empty
-        if len(self._when_empty) > LISTINGS_MAX:
+        while len(self._when_empty) * len(roots) * self._roots.size > REMEMBERED_BYTES_MAX:
             del self._when_empty[next(iter(self._when_empty))]
-        return Survey(list(map(hash, zip(*map(self._roots.unpack, roots), strict=True))), when_empty)
+        return Survey(roots, when_empty)
 
     def _replica_sets(self, bucket: bytes, among: tuple[bytes, ...] = ()) -> dict[tuple[int, ...], int]:
         """Map each set of replicas that a listing asks to one of its partitions."""
         listed = self._view.listed(bucket, among)
-        return {one.read_replicas: partition for view in listed for partition, one in enumerate(view.placements)}
+        return {replicas: partition for view in listed for replicas, partition in self._sets_of(view).items()}
 
     async def _answer(self, ask: RootsAsk) -> RootsReply:
         if not await self._storage.tails.applied(ask.bucket) or not self._has_exact_roots(ask):

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from itertools import islice
 from typing import Final
 
 import msgspec
@@ -18,7 +17,7 @@ import msgspec
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, is_storage_key, prefix_end, split_storage_key
-from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
+from quorate.base.limits import SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space
 from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.versions.record import decode_record
@@ -29,6 +28,7 @@ from quorate.node.common.expired_fields import drop_expired_fields, hides_expire
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.element_types import Expiry, Paged
 from quorate.storage.envelope import unpack
+from quorate.storage.scans import Slice, first_rows
 from quorate.values.elements.elements import HASH
 from quorate.values.expiry.fields import summary_of
 from quorate.values.plain.results import got
@@ -125,16 +125,12 @@ class Expiries:
     def _chunk(self, space: Space, begin: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
         """Return the first rows of a range, after the queued writes are stored. Raises `StorageError`."""
         self._commits.flush()
-        chunk, size_bytes = [], 0
-        for row in islice(self._ports.engine.scan(space, begin, end), SCAN_CHUNK_RECORDS) if begin < end else ():
-            chunk.append(row)
-            if (size_bytes := size_bytes + len(row[1])) >= SCAN_CHUNK_BYTES:
-                break
-        return chunk
+        return first_rows(self._ports.engine, space, begin, end, SCAN_CHUNK_RECORDS)
 
     async def _scan(self) -> float | None:
         """Add the rows of some stored keys. When all have theirs, delete some rows of other runs."""
         await admission(self._ports, self._node.load.background, 1)
+        time = Slice(self._ports.engine)
         if self._scanned != _END:
             self._add_stored()
         elif rows := self._chunk(Space.META, self._removed, prefix_end(ROWS)):
@@ -143,7 +139,7 @@ class Expiries:
             self._remove(others)
         else:
             return None
-        return _RETRY_MS if self._node.read_only_mode.reason else 0
+        return _RETRY_MS if self._node.read_only_mode.reason else time.rest_ms()
 
     def _add_stored(self) -> None:
         chunk = self._chunk(Space.DATA, self._scanned, _END)

@@ -39,7 +39,7 @@ from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.fair_share import FairShare
 from quorate.net.messages import PeerMessage, Status
-from quorate.net.waits import admission, pause, run, survive
+from quorate.net.waits import Wait, admission, pause, run, survive
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.upkeep.tombstones.rules import collectable, collected
@@ -189,6 +189,7 @@ class TombstoneCollector(Component):
 
     async def _confirmed_by_all(self, entries: list[Entry], terms: Terms, again: bool) -> list[Entry]:
         """The `entries` that every member has confirmed, including this one. Raises `StorageError`."""
+        await self._warm(entries)
         others, version = self._others(), terms.ring_version
         out_of_reach = [member for member in others if not self._peers.usable(member)]
         if out_of_reach or self._read_only_mode.broken or self._view.version != version:
@@ -211,6 +212,9 @@ class TombstoneCollector(Component):
             confirmed = _confirmed(found, member)
             places = [place for place in places if place in confirmed]
         return [entries[place] for place in places] if await self._storage.commits.committed(synced=True) else []
+
+    def _warm(self, entries: list[Entry]) -> Wait[bool]:
+        return self._storage.cold_reads.records([key for key, _ in entries], writes=True)
 
     def _others(self) -> Sequence[int]:
         """The other members that must confirm: all of them, reachable or not."""
@@ -263,6 +267,10 @@ class TombstoneCollector(Component):
             run(self._reply_to(member, message), partial(self._peers.send, member))
 
     async def _reply_to(self, member: int, message: CollectAsk | Collect) -> CollectReply:
+        ends_ms = self._ports.clock.monotonic_ms() + message.remaining_ms
+        await self._warm(message.entries)
+        if self._ports.clock.monotonic_ms() >= ends_ms:
+            return CollectReply(message.id, Status.OVERLOADED, [])
         if (status := self._refusal(message)) != Status.OK:
             return CollectReply(message.id, status, [])
         try:

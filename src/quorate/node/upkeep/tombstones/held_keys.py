@@ -17,7 +17,7 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.upkeep.tombstones.waiting_proofs import partitions_of
 from quorate.replica.streamer import RangeStreamer
-from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply
+from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply, HoldsTreesAsk
 from quorate.replica.tombstones.stamps import NONE, Stamps
 
 
@@ -28,9 +28,11 @@ class HeldKeys(Component):
         super().__init__(node)
         self._meet = meet
         self._streamer = RangeStreamer(node.parts)
-        node.peers.dispatch.register({HoldsAsk: self.on_holds_ask, HoldsReply: node.peers.dispatch.on_reply})
+        node.peers.dispatch.register(
+            {HoldsAsk: self.on_holds_ask, HoldsTreesAsk: self.on_holds_ask, HoldsReply: node.peers.dispatch.on_reply}
+        )
 
-    def on_holds_ask(self, member: int, message: HoldsAsk, age_ms: float) -> None:
+    def on_holds_ask(self, member: int, message: HoldsAsk | HoldsTreesAsk, age_ms: float) -> None:
         """Raises `PeerError` if the request has too many entries."""
         if len(message.entries) > HOLDS_ENTRIES_MAX:
             raise PeerError(f"a peer asked about {len(message.entries)} keys at once; {HOLDS_ENTRIES_MAX} are allowed")
@@ -41,10 +43,13 @@ class HeldKeys(Component):
         elif self._rings.admits(member, message, age_ms) is False:
             self._peers.send(member, HoldsReply(message.id, Status.STALE_RING, []))
 
-    async def _reply_to(self, message: HoldsAsk) -> HoldsReply:
+    async def _reply_to(self, message: HoldsAsk | HoldsTreesAsk) -> HoldsReply:
         commits, refusal = self._storage.commits, HoldsReply(message.id, Status.FENCED, [])
         if self._read_only_mode.broken or not self._view.serves or commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX:
             return refusal
+        if isinstance(message, HoldsTreesAsk):
+            places = [place for place, tree in enumerate(message.entries) if self._holds_tree(*tree)]
+            return await self._confirm(message.id, places)
         partitions = partitions_of(message.entries)
         if message.stamp:
             self._meet(dict.fromkeys(partitions, (0, message.stamp)))
@@ -57,8 +62,18 @@ class HeldKeys(Component):
             return refusal
         if message.ring_version != self._view.version:
             return HoldsReply(message.id, Status.STALE_RING, [])
-        # Reply only after an fsync, because the peer may then delete its own copies of the listed records.
-        return HoldsReply(message.id, Status.OK, places) if await commits.committed(synced=True) else refusal
+        return await self._confirm(message.id, places)
+
+    async def _confirm(self, number: int, places: list[int]) -> HoldsReply:
+        """Reply only after an fsync, because the peer may then delete its own copies of the listed records."""
+        is_stored = await self._storage.commits.committed(synced=True)
+        return HoldsReply(number, Status.OK, places) if is_stored else HoldsReply(number, Status.FENCED, [])
+
+    def _holds_tree(self, partition: int, scheme: int, root: int) -> bool:
+        trees = self._storage.trees
+        if not trees.ready(partition, scheme) or not self._can_tell(partition, False):
+            return False
+        return self._view.placements_of(scheme)[partition].stores and trees.root(partition, scheme) == root
 
     def _can_tell(self, partition: int, strictly: bool) -> bool:
         """True if this node's answer for `partition` can be trusted.

@@ -1,23 +1,28 @@
 """Hands over *strays*, the records of keys that this node no longer replicates, and then removes them.
 
-The Merkle trees show which partitions hold any, so looking for strays reads nothing.
+The Merkle trees show which partitions hold any, so looking for strays reads nothing. If all replicas have the same tree
+as this node, its records are simply removed. Otherwise the replicas are asked about each record.
 """
 
 from __future__ import annotations
 
 import logging
+from functools import partial
 from itertools import groupby
 
 import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.keyspace import is_storage_key
 from quorate.base.limits import (
     COLLECT_TIMEOUT_MS,
+    HOLDS_ENTRIES_MAX,
     SCAN_RECORDS_PER_OPERATION,
     SWEEP_INTERVAL_MIN_MS,
     SWEEP_RECORDS_PER_S,
 )
+from quorate.dynamo.gossip.answers import answer, numbered
 from quorate.dynamo.ring.view import Placement
 from quorate.net.messages import Status
 from quorate.net.waits import admission
@@ -25,7 +30,8 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.upkeep.tombstones.waiting_proofs import Entry
 from quorate.replica.bucket_ranges import bucket_prefix
-from quorate.replica.streamer import Chunk, RangeStreamer, partition_range
+from quorate.replica.streamer import Chunk, Copy, RangeStreamer, partition_range
+from quorate.replica.tombstones.messages import HoldsTreesAsk
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.registers.register_types import NO_BALLOT
 from quorate.values.registers.registers import decode_register
@@ -34,6 +40,10 @@ log = logging.getLogger(__name__)
 
 CLEAR_INTERVAL_MS = 2_000.0
 """The time between two attempts to hand over strays."""
+
+
+Tree = tuple[int, int, int]
+"""(partition, scheme, Merkle root)"""
 
 
 class Strays(Component):
@@ -102,15 +112,19 @@ class Strays(Component):
         self._strays_left = len(left)
         if not left and not self._expects_withheld():
             return None
-        read = 0
+        read, version = 0, self._view.version
+        confirmed = await self._confirmed_trees(left, version)
         for partition in left:
             if self._read_only_mode.broken or self._view.ring.transition is not None:
                 break
-            replicas = [strays.all_replicas for strays in self._strays_of(partition)]
+            replicas = [strays.all_replicas for strays in self._strays_of(partition).values()]
             if not all(self._are_enough(sum(map(self._peers.usable, those)), those) for those in replicas):
                 continue
             try:
-                read += await self._clear_partition(partition)
+                for tree in confirmed.get(partition, ()):
+                    await self._remove_tree(tree, version)
+                if self._strays_of(partition):
+                    read += await self._clear_partition(partition)
             except StorageError as error:
                 self._stray_task.record_error(error, f"partition {partition}")
         # Pause in proportion to the records read. Otherwise, if a replica keeps refusing them, rereading large
@@ -118,12 +132,57 @@ class Strays(Component):
         rest_ms = 1000 * read / SWEEP_RECORDS_PER_S if read and self.kept_no_more() else 0
         return max(CLEAR_INTERVAL_MS, min(rest_ms, SWEEP_INTERVAL_MIN_MS))
 
+    async def _confirmed_trees(self, partitions: list[int], version: int) -> dict[int, list[Tree]]:
+        """Return the trees of strays that all their replicas hold too, by partition."""
+        trees = self._storage.trees
+        asked: dict[int, list[Tree]] = {}
+        awaited: dict[Tree, int] = {}
+        for partition in partitions if self._view.level >= LEVEL_0_12 else ():
+            for scheme, placement in self._strays_of(partition).items():
+                replicas = placement.all_replicas
+                # A root does not prove that the records are intact, so a sole replica must read them.
+                if len(replicas) > 1 and trees.ready(partition, scheme) and all(map(self._peers.usable, replicas)):
+                    tree = partition, scheme, trees.root(partition, scheme)
+                    awaited[tree] = len(replicas)
+                    for member in replicas:
+                        asked.setdefault(member, []).append(tree)
+        confirmed: dict[int, list[Tree]] = {}
+        for member, entries in asked.items():
+            for first in range(0, len(entries), HOLDS_ENTRIES_MAX):
+                ask = HoldsTreesAsk(0, COLLECT_TIMEOUT_MS, version, entries[first : first + HOLDS_ENTRIES_MAX])
+                reply = await answer(self._peers, member, partial(numbered, ask), COLLECT_TIMEOUT_MS)
+                if reply is None or reply.status != Status.OK:
+                    break
+                for tree in [one for place, one in enumerate(ask.entries) if place in reply.places]:
+                    awaited[tree] -= 1
+                    if not awaited[tree]:
+                        confirmed.setdefault(tree[0], []).append(tree)
+        return confirmed
+
+    async def _remove_tree(self, tree: Tree, version: int) -> None:
+        """Remove the records of a confirmed tree, until the ring changes or anything else changes the tree."""
+        (partition, scheme, root), trees = tree, self._storage.trees
+        async for chunk in self._streamer.snapshot(partition_range(partition, partition + 1)):
+            copies = [one for one in chunk.copies if trees.scheme_of(one.key) == scheme]
+            if self._storage.commits.derive is not None:  # Removing an indexed record reads its entries.
+                await self._storage.cold_reads.records([one.key for one in copies], writes=True)
+            is_exact = self._view.version == version and trees.ready(partition, scheme)
+            if not is_exact or trees.root(partition, scheme) != root:
+                return
+            self._remove([one for one in copies if self._drops(one.key) and not trees.counts_as_absent(one.key)])
+            root = trees.root(partition, scheme)
+
+    def _remove(self, current: list[Copy]) -> None:
+        for copy in current:
+            self._storage.records.remove_read(copy.key, (copy.digest, 0, copy.body), no_waiter, None)
+        self._ports.count("strays_handed_over", len(current))
+
     async def _clear_partition(self, partition: int) -> int:
         """Hand over the strays of a partition, and return how many records were read. Raises `StorageError`."""
         withholds = self._storage.withheld.given_up and not self._view.is_member
         self._unfinished.discard(partition)
         read = 0
-        async for chunk in self._streamer.records([partition_range(partition, partition + 1)]):
+        async for chunk in self._streamer.snapshot(partition_range(partition, partition + 1)):
             read += chunk.count
             await self.clear(chunk)
         if withholds and partition not in self._unfinished:
@@ -148,16 +207,16 @@ class Strays(Component):
         partitions = range(self._view.ring.partitions)
         return [one for one in partitions if one not in self._only_withheld and self._strays_of(one)]
 
-    def _strays_of(self, partition: int) -> list[Placement]:
-        """The replica sets of `partition` (one for each n in use) that exclude this node, if it may still hold their
+    def _strays_of(self, partition: int) -> dict[int, Placement]:
+        """The replica sets of `partition` (by scheme) that exclude this node, if it may still hold their
         records."""
         trees = self._storage.trees
         found = {scheme: self._view.placements_of(scheme)[partition] for scheme in trees.schemes()}
-        return [
-            placement
+        return {
+            scheme: placement
             for scheme, placement in found.items()
             if not placement.stores and not trees.holds_nothing(partition, scheme)
-        ]
+        }
 
     async def _ask_holders(self, replicas: tuple[int, ...], batch: list[Entry], version: int) -> None:
         """Send each record of `batch` to the replicas that lack it, and remove it when enough of them hold it."""
@@ -171,13 +230,10 @@ class Strays(Component):
         if not self._are_enough(len(held), replicas):
             return
         digests = dict(batch[place] for place in sorted(everywhere))
-        async for chunk in self._streamer.named(list(digests)):
+        async for chunk in self._streamer.named(list(digests), writes=True):
             if self._view.version != version:
                 return
-            unchanged = [copy for copy in chunk.copies if copy.digest == digests[copy.key]]
-            for copy in unchanged:
-                self._storage.records.remove_read(copy.key, (copy.digest, 0, copy.body), no_waiter, None)
-            self._ports.count("strays_handed_over", len(unchanged))
+            self._remove([copy for copy in chunk.copies if copy.digest == digests[copy.key]])
 
     async def _give(self, replicas: list[int], key: bytes, digest: int) -> bool:
         """Send a stray to the `replicas` that lack it. True if none of them needs it any more."""

@@ -113,7 +113,7 @@ class Sweep(Component):
             await self._streamer.rest(1)
 
     def review(self, chunk: Chunk) -> dict[bytes, Record]:
-        """Return the records that are due now, and set the timers of the others. Raises `StorageError`."""
+        """Return the records that are due now, and set the timers of the others. The copies may be outdated."""
         step_ms, now_ms = int(self.interval_ms()), self._ports.clock.wall_ms()
         horizon_ms = self._collector.horizon_ms()
         # Timers are rounded down, so that those of one key coincide. A later scrub sets the distant ones.
@@ -122,13 +122,8 @@ class Sweep(Component):
         for copy in chunk.copies:
             try:
                 bucket, record = self._view.bucket_of(copy.key), decode_record(copy.body)
-                if bucket.last_write_wins and self._is_first_replica(copy.key):
-                    self._drop_losers(copy.key, bucket, record)
-                if bucket.serialised and pending_in(copy.body) is not None:
-                    if bucket.placement_of(copy.key).stores:
-                        self._storage.registers.note_pending(copy.key, copy.body)
-                    due[copy.key] = record
-                elif _has_garbage(bucket, record, horizon_ms):
+                is_pending = bucket.serialised and pending_in(copy.body) is not None
+                if is_pending or _resolved(bucket, record) is not record or _has_garbage(bucket, record, horizon_ms):
                     due[copy.key] = record
                 elif _has_garbage(bucket, record, times.stop):
                     first = bisect_left(times, True, lo=1, key=partial(_has_garbage, bucket, record))
@@ -138,27 +133,27 @@ class Sweep(Component):
                 log.error("a stored record is whole and cannot be read (key %r)", copy.key)
         return due
 
-    def _is_first_replica(self, key: bytes) -> bool:
-        return self._view.placement_of(key).all_replicas[0] == self._ports.number and self._view.ring.transition is None
-
-    def _drop_losers(self, key: bytes, bucket: BucketView, record: Record) -> None:
-        """Drop the siblings that remain from before the bucket became last-write-wins."""
-        if (last := resolve_last_write_wins(record, True)) is not record:
-            self._storage.records.merge(key, encode_record(last), True, bucket.synced, no_waiter, None)
-
     async def _collect(self, due: list[tuple[Copy, Record]]) -> None:
         horizon_ms = self._collector.horizon_ms()
         dead: list[tuple[Copy, Record]] = []
+        hashes: list[bytes] = []
         for copy, record in due:
             bucket = self._view.bucket_of(copy.key)
-            if not self._is_first_replica(copy.key) or (bucket.serialised and pending_in(copy.body) is not None):
+            placement = bucket.placement_of(copy.key)
+            if placement.stores and bucket.serialised and pending_in(copy.body) is not None:
+                self._storage.registers.note_pending(copy.key, copy.body)
+            elif placement.all_replicas[0] != self._ports.number or self._view.ring.transition is not None:
                 continue
-            if _is_collectable(bucket, record, horizon_ms):
+            elif (last := _resolved(bucket, record)) is not record:
+                self._storage.records.merge(copy.key, encode_record(last), True, bucket.synced, no_waiter, None)
+            elif _is_collectable(bucket, record, horizon_ms):
                 dead.append((copy, record))
             elif hides_expired_fields(got(record, 0, self._ports.clock.wall_ms())):
-                await drop_expired_fields(self._node, copy.key)
+                hashes.append(copy.key)
         if dead:
             self._add_to_batches(dead, horizon_ms)
+        for key in hashes:
+            await drop_expired_fields(self._node, key)
         await self._propose()
 
     async def _propose(self) -> None:
@@ -185,6 +180,11 @@ class Sweep(Component):
         if self._batches[whole].entries:
             self._full.append(self._batches[whole])
             self._batches[whole] = Batch(whole)
+
+
+def _resolved(bucket: BucketView, record: Record) -> Record:
+    """`record` without the siblings that remain from before its bucket became last-write-wins."""
+    return resolve_last_write_wins(record, True) if bucket.last_write_wins else record
 
 
 def _is_collectable(bucket: BucketView, record: Record, horizon_ms: int) -> bool:

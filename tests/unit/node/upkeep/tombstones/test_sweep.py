@@ -12,7 +12,7 @@ from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import run
-from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply
+from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply, HoldsTreesAsk
 from quorate.storage.envelope import digest_of, pack
 from tests.unit.collecting import lose_hints
 from tests.unit.exchange_cluster import exchange
@@ -173,6 +173,33 @@ def test_lowering_n_and_raising_it_again_brings_back_nothing_deleted() -> None:
     assert cluster.values(write_replicas[2], b"k", r=3) == []
 
 
+@pytest.mark.parametrize("level", [10, 11])
+def test_replicas_with_the_same_tree_are_not_asked_about_each_stray(level: int) -> None:
+    cluster = SmallCluster(options=OPTIONS, level=level)
+    for index in range(20):
+        cluster.put(1, b"k%d" % index, b"v")
+    lowered(cluster, 2)
+    assert all(cluster.bodies(b"k%d" % index).count(None) == 1 for index in range(20))
+    asked = {type(message) for _, _, message in cluster.sent} & {HoldsAsk, HoldsTreesAsk}
+    assert asked == {HoldsTreesAsk if level == 11 else HoldsAsk}
+
+
+def test_a_stray_that_arrives_after_its_tree_was_confirmed_is_handed_over() -> None:
+    cluster = SmallCluster(options=OPTIONS)
+    cluster.put(1, b"{k}", b"v", w=3)
+    leaver, transmit = cluster.preference_list(b"{k}")[0][2], cluster.transmit
+    node, key, body = cluster.nodes[leaver], place_of(cluster, leaver, b"{k}")[1], cluster.bodies(b"{k}")[0]
+
+    def arriving(sender: int, target: int, message: PeerMessage) -> None:
+        if isinstance(message, HoldsTreesAsk):
+            node.storage.merge(key + b"late", body, node.view.bucket(b"b"), lambda *_: None, None)
+        transmit(sender, target, message)
+
+    cluster.transmit = arriving
+    lowered(cluster, 2)
+    assert cluster.bodies(b"{k}late") == [None if number == leaver else body for number in (1, 2, 3)]
+
+
 def test_the_only_copy_is_handed_over_before_it_is_forgotten() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = cluster.preference_list(b"k")[0]
@@ -202,6 +229,9 @@ def test_what_a_replica_does_not_take_is_kept(refused: type[PeerMessage], status
     asked: list[type] = []
 
     def refusing(sender: int, target: int, message: PeerMessage) -> None:
+        if target == write_replicas[1] and isinstance(message, HoldsTreesAsk):
+            transmit(target, sender, HoldsReply(message.id, Status.OK, []))
+            return
         if target != write_replicas[1] or not isinstance(message, (HoldsAsk, Write)):
             transmit(sender, target, message)
             return
