@@ -13,23 +13,24 @@ from quorate_testing.models.groups.protocol import Accept, Group, Node, Ring
 from quorate_testing.models.groups.search import KEYS, World, search
 
 SEEDS = {
-    bugs.BreaksPromises: 6,
-    bugs.AdoptsLongestTail: 71,
-    bugs.ReadsWithoutRound: 3,
-    bugs.RepeatsWithoutSync: 122,
-    bugs.AppliesUnsynced: 17,
+    bugs.BreaksPromises: 63,
+    bugs.AdoptsLongestTail: 0,
+    bugs.ReadsWithoutRound: 0,
+    bugs.RepeatsWithoutSync: 31,
+    bugs.AppliesUnsynced: 14,
     bugs.RaisesFloorAlone: 0,
     bugs.ReportsUnsyncedCheckpoint: 0,
-    bugs.IgnoresGaps: 2,
-    bugs.TrustsLostTail: 28,
-    bugs.TrustsLostRecords: 13,
-    bugs.VotesUnderSameRing: 25,
-    bugs.ServesFormerGroup: 2,
-    bugs.ServesBeforeClosing: 5,
-    bugs.RunsRepeats: 1,
-    bugs.RunsLateAttempts: 10,
-    bugs.ShowsOldProposals: 140,
-    bugs.ComparesBeforeUpgrade: 21,
+    bugs.IgnoresGaps: 1,
+    bugs.TrustsLostTail: 31,
+    bugs.TrustsLostRecords: 46,
+    bugs.TakesWipeForReboot: 49,
+    bugs.VotesUnderSameRing: 120,
+    bugs.ServesFormerGroup: 0,
+    bugs.ServesBeforeClosing: 0,
+    bugs.RunsRepeats: 0,
+    bugs.RunsLateAttempts: 1,
+    bugs.ShowsOldProposals: 28,
+    bugs.ComparesBeforeUpgrade: 9,
 }
 """The first seed that catches each bug. A change of the model or the search moves them."""
 
@@ -191,6 +192,27 @@ def test_a_floor_may_pass_entries_that_no_message_has_called_durable():
     scene.write(leader=2)
     scene.write(leader=2)
     scene.settle()
+
+
+def test_a_majority_serves_after_a_power_failure_and_a_lost_write_stays_lost():
+    scene = Scene(Node)
+    scene.write()
+    for node in scene.nodes:
+        node.sync()
+    scene.write()
+    scene.isolated = {0}
+    for node in scene.nodes[1:3]:
+        scene.restart(node, node.disks[0])
+    scene.decide(scene.ring)
+    scene.spread_ring()
+    for has_waited in (False, True):
+        for node in scene.nodes[1:3] if has_waited else ():
+            scene.stop_waiting(node)
+        scene.nodes[1].take_over(OLD)
+        scene.deliver()
+        assert bool(scene.nodes[1].leadership(OLD)) == has_waited
+    scene.settle()
+    assert [len(node.stored(0).value) for node in scene.nodes[:3]] == [1, 1, 1]
 
 
 @pytest.mark.extended

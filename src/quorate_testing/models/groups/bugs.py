@@ -105,6 +105,13 @@ class TrustsLostRecords(Node):
         return {*self.ring.groups, *self.ring.former}
 
 
+class TakesWipeForReboot(Node):
+    """6. Stops waiting for the other replicas although it has lost synced writes."""
+
+    def distrusted(self) -> int:
+        return self.forgot if self.is_patient else 0
+
+
 class VotesUnderSameRing(Node):
     """6. Votes again before the ring has a new version."""
 

@@ -40,12 +40,19 @@ class _Answered(NamedTuple):
 class Promises:
     """Requests are atomic, run at most once, and fit one order on each key that agrees with real time.
 
-    A reply stops binding later ones only if it was not synced, and every replica that acknowledged it lost that write.
+    A reply stops binding later ones only if it was not synced, and either every replica that acknowledged it lost that
+    write, or one did and has stopped waiting for the others.
     """
 
     def __init__(self) -> None:
         self._answered: list[_Answered] = []
         self._lost: defaultdict[int, list[range]] = defaultdict(list)
+        self._given_up: defaultdict[int, list[range]] = defaultdict(list)
+
+    def on_given_up(self, node: int) -> None:
+        """Note that a node counts towards majorities without the writes that it has lost."""
+        self._given_up[node] = list(self._lost[node])
+        self._answered = [one for one in self._answered if self._binds(one.reply)]
 
     def on_lost(self, node: int, writes: range) -> None:
         """Note that a failure has undone these writes to a node's disk."""
@@ -68,7 +75,8 @@ class Promises:
 
     def _binds(self, reply: Reply) -> bool:
         kept = (all(write not in lost for lost in self._lost[node]) for node, write in reply.holders.items())
-        return reply.request.synced or any(kept)
+        given_up = (write in lost for node, write in reply.holders.items() for lost in self._given_up[node])
+        return reply.request.synced or (any(kept) and not any(given_up))
 
 
 def _check_whole(request: Request, values: Values) -> None:

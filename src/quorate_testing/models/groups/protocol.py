@@ -11,7 +11,8 @@ Invariants:
 3. Replicas apply only entries that a majority has synced, so anti-entropy may copy single records.
 4. A majority has applied and synced every entry below a floor.
 5. A leader relies on its own storage only if that holds everything below its floor.
-6. A replica that may have lost writes counts towards no majority until it has recovered them.
+6. A replica that may have lost writes counts towards no majority until it has recovered them. After a power
+   failure it has all that it synced, so it counts again once it has waited for the other replicas in vain.
 7. A key belongs to one serving group at a time, which finds every record that the key's former group decided.
 8. A write runs at most once, however often it is forwarded.
 9. A record from per-key consensus is decided again before a client sees it.
@@ -217,6 +218,10 @@ class Node:
         self.writes = 0
         self.forgot = 0
         """The node may have lost what it wrote under ring versions up to this one."""
+        self.lost = 0
+        """Like `forgot`, for synced writes: the disk was wiped or restored."""
+        self.is_patient = True
+        """False once the node has stopped waiting for all replicas after a restart."""
         self.leading: dict[Group, Leadership] = {}
         self.durable: dict[Group, int] = {}
         """The last entry that a majority is known to have synced in one term. Every later term has it."""
@@ -258,10 +263,15 @@ class Node:
         """Lose the process and its memory, but no write: the operating system has them all."""
         self.leading, self.durable, self.closed, self.comparing = {}, {}, set(), {}
 
-    def restart(self, disk: Disk, ring: Ring) -> None:
+    def restart(self, disk: Disk, ring: Ring, is_intact: bool = True) -> None:
         """Start after a power failure, or with an empty or restored disk, and abstain until `ring` has a successor."""
         self.crash()
         self.disks, self.ring, self.forgot = [disk], ring, ring.version
+        self.lost, self.is_patient = self.lost if is_intact else ring.version, True
+
+    def distrusted(self) -> int:
+        """The last ring version of which this node's tails and records do not count."""
+        return self.forgot if self.is_patient else self.lost
 
     def takes_part(self, version: int) -> bool:
         """True if the node serves groups under this ring version. Its forgotten promises are all of older ones."""
@@ -304,7 +314,7 @@ class Node:
 
     def remembers(self, group: Group) -> bool:
         """True unless the node may have lost a tail of this group, and has accepted none since."""
-        return max(group.since, self.replica(group).tail.term.ring) > self.forgot
+        return max(group.since, self.replica(group).tail.term.ring) > self.distrusted()
 
     def suffice(self, group: Group, answers: Mapping[int, bool]) -> bool:
         """True if the answers include a majority that has lost nothing (True), or else every replica."""
@@ -488,7 +498,7 @@ class Node:
     def intact_groups(self) -> set[Group]:
         """The groups for which storage still holds all that this node ever reported as applied. Gaps do not matter."""
         groups = (*self.ring.groups, *self.ring.former)
-        return {group for group in groups if max(group.since, self.replica(group).compared) > self.forgot}
+        return {group for group in groups if max(group.since, self.replica(group).compared) > self.distrusted()}
 
     def predecessors(self, group: Group) -> list[Group]:
         return [one for one in self.ring.former if one.since < group.since and not set(one.keys).isdisjoint(group.keys)]

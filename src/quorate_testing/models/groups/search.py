@@ -72,6 +72,7 @@ class World:
             self.isolate: choice([2, 6]),
             self.kill: choice([0, 3]),
             self.lose_power: choice([0, 0.5, 1.5]),
+            self.lose_patience: choice([0, 4]),
             self.wipe: choice([0, 0, 0.7]),
         }
         for step in self.rng.choices(list(weights), list(weights.values()), k=STEPS):
@@ -315,11 +316,19 @@ class World:
             self.restart(node, self.rng.choice([node.disks[0], self.rng.choice(node.disks)]))
         self.seen["power failures"] += 1
 
+    def lose_patience(self, _: Node) -> None:
+        for node in self._some_nodes():
+            self.stop_waiting(node)
+
+    def stop_waiting(self, node: Node) -> None:
+        node.is_patient = False
+        self.promises.on_given_up(node.number)
+
     def wipe(self, node: Node) -> None:
         """Empty a disk, unless another wiped node is still recovering: no protocol survives the loss of every copy."""
         if self.wiped is None or self.wiped is node or self._has_recovered(self.wiped):
             self.wiped = node
-            self.restart(node, Disk())
+            self.restart(node, Disk(), is_intact=False)
             self.seen["wiped disks"] += 1
 
     def _has_recovered(self, node: Node) -> bool:
@@ -327,7 +336,7 @@ class World:
         groups = self._groups_of(node)
         return node.ring is self.ring and all(node.remembers(one) and one in node.intact_groups() for one in groups)
 
-    def restart(self, node: Node, disk: Disk) -> None:
+    def restart(self, node: Node, disk: Disk, is_intact: bool = True) -> None:
         self.promises.on_lost(node.number, range(disk.write + 1, node.writes + 1))
         self.open.pop(node.number, None)
-        node.restart(disk, self.ring)
+        node.restart(disk, self.ring, is_intact)
