@@ -182,7 +182,7 @@ sim-quick: compile
 
 # Faults on five real processes, a few minutes; some need root, and say so. Reports go to build/.
 trials: compile
-	for trial in kill pause restart network disk-full clock transactions; do \
+	for trial in kill pause slow reboot restart network disk-full clock transactions; do \
 	  $(BIN)/python -m quorate_testing.trials $$trial --json build/trial-$$trial.json $(ARGS) || exit 1; done
 
 # Every port, one after the other: an hour or so. ARGS='--seed 7' repeats a run.

@@ -26,7 +26,8 @@ import quorate.aio
 from quorate.base.errors import QuorateError
 from quorate.base.keyspace import canonical_name, slot_of_name
 from quorate.dynamo.ring.preference import PreferenceLists
-from quorate.node.consistent.groups.service import HAND_BACK_MS, in_leader_order
+from quorate.node.consistent.groups.election import HAND_BACK_MS
+from quorate.node.consistent.groups.service import in_leader_order
 
 BUCKET = "locks"
 BEFORE_S, AFTER_S = 1.0, 2.0

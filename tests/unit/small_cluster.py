@@ -412,7 +412,7 @@ class SmallCluster:
 
     def apply_tails(self) -> None:
         """Let the replica groups store their entries, as far as they can."""
-        for _ in range(30):
+        for _ in range(40):
             if any(self.ports[number].alive and node.storage.tails.busy for number, node in self.nodes.items()):
                 self.world.run(10)
 

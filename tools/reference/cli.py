@@ -109,7 +109,7 @@ def _own_options(context: click.Context) -> list[_Option]:
     common = {(option.name, getattr(option, "help", "")) for option in _COMMON.params}
     own = [option for option in context.command.params if (option.name, getattr(option, "help", "")) not in common]
     if _name(context) in _TAKE_SETTINGS:
-        settings = {*NodeConfiguration.__struct_fields__} - {"new_cluster", "accept_partial_transactions"}
+        settings = {*NodeConfiguration.__struct_fields__} - {"new_cluster", "accept_partial_transactions", "restored"}
         own = [option for option in own if option.name not in settings]
     return _options(own, context)
 

@@ -15,7 +15,7 @@ from quorate.cli.nodes.start import start_command
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.settings.reloading import APPLIED
 
-_COMMAND_LINE_ONLY = {"new_cluster", "accept_partial_transactions"}
+_COMMAND_LINE_ONLY = {"new_cluster", "accept_partial_transactions", "restored"}
 _DEFAULT = " Default: "
 _INTRODUCTION: Final = """
 `quorate start --config FILE` reads a TOML file. Only `data` is required. Options on the command line override the file.

@@ -10,13 +10,10 @@ from collections.abc import Callable, Iterable
 from typing import ClassVar
 
 from quorate.base.node_ports import Ports
-from quorate.dynamo.gossip.failure_detector import TICK_INTERVAL_MS
+from quorate.dynamo.gossip.failure_detector import STALL_MS, TICK_INTERVAL_MS
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.load import Load
-
-STALL_MS = 150.0
-"""A tick that is more than this late means that this node has stalled."""
 
 PROBE_TIMEOUT_MS = 1_000.0
 

@@ -193,7 +193,9 @@ def refusal(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> list[str]
         return []
     reasons = ["The lost members may have the only copy of some of their writes"]
     if unfilled:
-        reasons.append(f"{', '.join(unfilled)}: not filled yet, and may lack writes too")
+        reasons.append(
+            f"{', '.join(unfilled)}: not filled yet, and may lack writes too. After a reboot, retry in a minute"
+        )
     if silent:
         reasons.append(f"{', '.join(silent)}: not answering, so any conflicts=none bucket may have had transactions")
     return [_message(names, reasons)]

@@ -80,6 +80,8 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     """A fresh data directory becomes a new cluster. On the command line only, as a file is read at every start."""
     accept_partial_transactions: bool = False
     """A node that was given up hands over all its keys. On the command line only: it is a decision for one start."""
+    restored: bool = False
+    """The data directory was restored from a snapshot. On the command line only, for one start."""
     client_listen: str = ""
     """Address and port for Redis clients. Default: port 7401 of this node's entry in `peers`, or of the address from
     which it reaches the members of `join`, or of 127.0.0.1. Without `peers`, a member keeps its last address."""
@@ -177,8 +179,9 @@ def load_configuration(path: Path | None, flags: Mapping[str, Any]) -> NodeConfi
     settings = _read_toml(path) if path is not None else {}
     if "new_cluster" in settings:
         raise StartupError(f"new_cluster in {path}: remove it, and use --new-cluster for the first start only")
-    if "accept_partial_transactions" in settings:
-        raise StartupError(f"accept_partial_transactions in {path}: remove it, and give it on the command line")
+    for name in ("accept_partial_transactions", "restored"):
+        if name in settings:
+            raise StartupError(f"{name} in {path}: remove it, and give it on the command line")
     settings.update({name: value for name, value in flags.items() if value is not None})
     for name in ("join", "peers"):
         if isinstance(text := settings.get(name), str):

@@ -460,7 +460,7 @@ class NodeProcess:
 
         self.healing = self.healing or StoreHealing(self.directory.store_path)
         self.healing.alone = len(self._standing.cluster.ring.members) == 1
-        self._store = self.healing.open(self._scheduler.deliver, self._cache_bytes.blocks)
+        self._store = self.healing.open(self._scheduler.deliver, self._cache_bytes.blocks, self.configuration.restored)
         self._compactor = Compactor(self._store.space())
         return self._store
 

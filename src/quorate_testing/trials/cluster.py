@@ -20,6 +20,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+from quorate.adapters.storage.high_water_mark import high_water_mark_file
 from quorate.base.errors import QuorateError, StartupError
 from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.base.members import Member
@@ -108,6 +109,11 @@ class RealNode:
         """`kill -9`; returns when the process is gone."""
         self._signal(signal.SIGKILL)
         await self.wait_ended()
+
+    async def lose_power(self) -> None:
+        """Kill the process, and make its next start look like one after a reboot. The disk loses nothing."""
+        await self.kill()
+        high_water_mark_file(self.data / "store").unlink(missing_ok=True)
 
     async def terminate(self) -> int:
         """SIGTERM; returns the exit code."""

@@ -3,6 +3,8 @@ seed, and leaves no fault behind when it returns (`healing.py` starts what is do
 
     kill       kill -9 of one node or two at once, again and again, also while they start
     pause      SIGSTOP of one node or two for a moment or for seconds: connections stay, nobody answers
+    slow       one node runs for only a fifth of the time
+    reboot     two nodes are killed, and start as after a reboot; the second may stay off for long
     restart    SIGTERM, which must end cleanly, and a start
     network    partitions, isolation, one-way cuts, loss, and delay where the machine can
     disk-full  one node's file system is filled; it must fence itself visibly, and the others must carry on
@@ -31,6 +33,8 @@ FENCE_LIMIT_S: Final = 30.0
 CARRY_ON_WRITES: Final = 20
 CARRY_ON_LIMIT_S: Final = 30.0
 LOOK_INTERVAL_S: Final = 0.1
+SLOW_PERIODS: Final = 4
+REBOOT_ABSENCE_MAX_S: Final = 25.0
 JUMP_MS: Final = 30_000
 LEAP_MS: Final = 3_600_000
 """Far beyond the documented skew of a minute."""
@@ -110,6 +114,34 @@ async def pause(scene: Scene) -> None:
         await scene.load(0.05, 3.0)
         for victim in victims:
             victim.resume()
+        scene.cycled()
+
+
+async def slow(scene: Scene) -> None:
+    for _ in range(scene.cycles):
+        victim = scene.victims()[0]
+        for _ in range(SLOW_PERIODS):
+            victim.pause()
+            await scene.load(0.6, 1.0)
+            victim.resume()
+            await scene.load(0.15, 0.25)
+        scene.count("slow host")
+        scene.cycled()
+
+
+async def reboot(scene: Scene) -> None:
+    for _ in range(scene.cycles):
+        first, second = scene.rng.sample(list(scene.cluster.nodes.values()), 2)
+        await scene.load(0.1, 0.6)
+        for victim in (first, second):
+            await victim.lose_power()
+        scene.count("reboot two")
+        await first.start()
+        await first.wait_ready()
+        await scene.load(0.0, REBOOT_ABSENCE_MAX_S)
+        await _carry_on(scene, "two hosts have rebooted")
+        await second.start()
+        await second.wait_ready()
         scene.cycled()
 
 
@@ -206,7 +238,7 @@ async def disk_full(scene: Scene) -> None:
         disk.fill()
         scene.count("disk full")
         await _fenced(scene, victim, witness)
-        await _carry_on(scene)
+        await _carry_on(scene, "one disk is full")
         if cycle % 2:
             await victim.kill()
             scene.count("kill on a full disk")
@@ -234,13 +266,13 @@ async def _fenced(scene: Scene, victim: RealNode, witness: RealNode) -> None:
         await asyncio.sleep(LOOK_INTERVAL_S)
 
 
-async def _carry_on(scene: Scene) -> None:
+async def _carry_on(scene: Scene, fault: str) -> None:
     """Clients get their writes acknowledged by the others."""
     before, deadline = scene.workload.acknowledged, time.monotonic() + CARRY_ON_LIMIT_S
     while scene.workload.acknowledged < before + CARRY_ON_WRITES:
         if time.monotonic() > deadline:
             done = scene.workload.acknowledged - before
-            message = f"one disk is full, and {done} writes were acknowledged in {CARRY_ON_LIMIT_S:g} s"
+            message = f"{fault}, and {done} writes were acknowledged in {CARRY_ON_LIMIT_S:g} s"
             scene.violations.append(Violation("A", message))
             return
         await scene.load(LOOK_INTERVAL_S, LOOK_INTERVAL_S)
@@ -283,6 +315,8 @@ async def _set_clock(node: RealNode, offset_ms: int) -> None:
 NEMESES: Final[dict[str, Callable[[Scene], Awaitable[None]]]] = {
     "kill": kill,
     "pause": pause,
+    "slow": slow,
+    "reboot": reboot,
     "restart": restart,
     "network": network,
     "disk-full": disk_full,

@@ -153,9 +153,14 @@ def test_a_power_failure_costs_no_vote_for_long(dead: int) -> None:
 
 
 @pytest.mark.parametrize("lost", ["its votes", "nothing"])
-def test_only_those_who_were_there_can_vouch_for_a_machine_that_comes_back(lost: str) -> None:
+@pytest.mark.parametrize(
+    ("level", "witness"), [(10, Witness.SILENT), (11, Witness.DISAGREES)], ids=["0.11", "declared"]
+)
+def test_only_those_who_were_there_can_vouch_for_a_machine_that_comes_back(
+    lost: str, level: int, witness: Witness
+) -> None:
     """n2's machine is restored from a snapshot and started; the only one that is there was away all the time."""
-    cluster = SmallCluster()
+    cluster = SmallCluster(level=level)
     cluster.kill(3)
     cluster.world.run(60_000)
     snapshot = dict(cluster.engines[2].data)
@@ -164,7 +169,7 @@ def test_only_those_who_were_there_can_vouch_for_a_machine_that_comes_back(lost:
     cluster.kill(1)
     cluster.kill(2)
     cluster.engines[2].data = snapshot
-    cluster.engines[2]._witness = Witness.SILENT
+    cluster.engines[2]._witness = witness
     cluster.join(2)
     cluster.join(3)
     cluster.world.run(60_000)

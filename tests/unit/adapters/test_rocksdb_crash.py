@@ -339,3 +339,14 @@ def test_a_file_of_another_user_is_no_witness(
     monkeypatch.setattr(high_water_mark, "high_water_mark_file", lambda path: name)
     monkeypatch.setattr(os, "getuid", lambda: 4_711)
     assert read_high_water_mark(tmp_path / "n1") is None
+
+
+def test_a_declared_snapshot_opens_as_an_older_copy(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
+    engine = opened(tmp_path / "n1", loop)
+    engine.write([(Space.DATA, b"k", b"v")])
+    copy = copied(tmp_path / "n1")
+    engine.close()
+    marker_module.mark_restored(copy)
+    again = opened(copy, loop)
+    assert (again.report.witness, again.get(Space.DATA, b"k")) == (Witness.DISAGREES, b"v")
+    again.close()

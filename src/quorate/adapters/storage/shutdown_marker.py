@@ -70,6 +70,13 @@ def read_marker_fields(directory: Path) -> dict[str, Any] | None:
         return None
 
 
+def mark_restored(directory: Path) -> None:
+    """Make the closed store in `directory`, if there is one, open as an older copy. Raises `OSError`."""
+    if directory.is_dir():
+        marker = read_marker(directory) or Marker("open", 0, 0, 0, True)
+        write_marker(directory, msgspec.structs.replace(marker, witness=Witness.DISAGREES))
+
+
 def refuse_newer_marker(directory: Path) -> None:
     """Raise `NewerFormat` if the store in `directory` has a later data format. Raises `OSError`."""
     found = (read_marker_fields(directory) or {}).get("format")

@@ -45,6 +45,7 @@ _COLOURS = {"ok": "green", "warning": "yellow", "problem": "red"}
     help="Peer addresses of all nodes, this one's included: the nodes start a cluster together.",
 )
 @click.option("--new-cluster", is_flag=True, default=None, help="Start a new cluster in an empty directory.")
+@click.option("--restored", is_flag=True, default=None, help="Declare that the directory was restored from a snapshot.")
 @click.option("--client-listen", metavar="HOST:PORT", help="Listen for clients here.")
 @click.option(
     "--http-listen", metavar="HOST:PORT", help="Listen for HTTP here.  [default: 127.0.0.1, client port + 100]"

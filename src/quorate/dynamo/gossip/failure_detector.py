@@ -38,6 +38,8 @@ RELATIVELY_SLOW: Final = 8.0
 RELATIVELY_SLOW_MIN_MS: Final = 10.0
 """A peer is never slow if its latency exceeds its distance by less than this."""
 TICK_INTERVAL_MS: Final = 100.0
+STALL_MS: Final = 150.0
+"""A tick that is more than this late means that this node has stalled."""
 PROBE_INTERVAL_MIN_MS: Final = 100.0
 PROBE_INTERVAL_MAX_MS: Final = 5_000.0
 LATENCY_WEIGHT: Final = 0.05
@@ -264,6 +266,10 @@ class FailureDetector:
     def on_own_stall(self, now_ms: float) -> None:
         """Note that this node was stalled until `now_ms`. Timeouts of requests sent before then are ignored."""
         self._stalled_until_ms = now_ms
+
+    def steady_ms(self, now_ms: float) -> float:
+        """How long this node has run without a stall. An overdue tick shows a stall that is not reported yet."""
+        return 0.0 if now_ms - self._ticked_at_ms > TICK_INTERVAL_MS + STALL_MS else now_ms - self._stalled_until_ms
 
     def due_probes(self, now_ms: float) -> list[int]:
         """Return the suspected, slow, silent and distant peers that are due a probe. Probes of a suspect back off."""

@@ -7,7 +7,7 @@ bootstrap waits until an operator declares it stopped, since it may hold the onl
 its partitions in the same way, before reads switch to it (`node.upkeep.repair.bootstrap`).
 
 After a power failure, a store may lack its last writes, unless all buckets have `durability=fsync`. Its partitions are
-*suspect*: they bootstrap too, but do not wait for replicas that are down (unlike `node.consistent.votes`).
+*suspect*: they bootstrap too, but do not wait for replicas that are down.
 
 A replica that was unreachable also answers `NOT_READY` while a reachable peer still has hints for it. The peer
 reports when it has delivered them. Requests that lack replicas until then are repeated (`Failure.may_pass_within`).
@@ -101,14 +101,18 @@ class Bootstrap:
             listed = opened(noted)
             self.begin(None if listed is None else msgspec.msgpack.decode(listed, type=list[int]))
         lacks_writes = engine.report.may_have_lost_writes and not self._view.all_synced and compares
-        if self._view.other_numbers and (lacks_writes or engine.get(Space.META, SUSPECT_KEY) is not None):
-            self._suspect_all()
+        if lacks_writes or engine.get(Space.META, SUSPECT_KEY) is not None:
+            self.suspect_all()
 
-    def _suspect_all(self) -> None:
-        """Mark all partitions as suspect, durably. Raises `StorageError`."""
+    def suspect_all(self) -> None:
+        """Compare all partitions anew, as suspect ones unless they lack more. Raises `StorageError`."""
+        if not self._view.other_numbers:
+            return
         self._ports.engine.write([(Space.META, SUSPECT_KEY, ALL)])
-        self._suspect = {p: True for p in range(self._view.ring.partitions) if p not in self.partitions}
-        self.partitions.update({partition: {} for partition in self._suspect})
+        every = range(self._view.ring.partitions)
+        self._suspect.update({partition: True for partition in every if partition not in self.partitions})
+        self.partitions = {partition: {} for partition in every}
+        self._empty_peers, self._refusing = {}, {}
         self.urgent = True
         self._began_ms = self._ports.clock.monotonic_ms()
         self._patience_task.wake(PATIENCE_MS)

@@ -131,7 +131,7 @@ class Reason(IntEnum):
     """The reason why a voter refuses a `Prepare` or an `Accept`."""
 
     OUTBID = 0
-    """The voter has promised a higher ballot, given in `promised`."""
+    """The voter has promised a higher ballot, given in `promised`, or has just rebooted."""
     BEHIND = 1
     """The voter does not know the base ring yet."""
     OUTDATED = 2

@@ -1,14 +1,18 @@
 """Stops a node from voting on *registers* (`conflicts=none` keys) while it may have forgotten its Paxos state.
 
 A node forgets votes if its disk is lost or restored, if the power fails before a sync, or if a record or promise is
-damaged. Syncing every vote would not help: a recent snapshot of a running node looks exactly like a disk after a power
-failure. Asking the peers would not help either: only its proposer knows about a promise that was in flight.
+damaged. Asking the peers would not help: only its proposer knows about a promise that was in flight.
 
 So the node *abstains* until two things have happened, in this order:
 
 1. The ring has a newer version than any under which the node can have voted. Votes of different versions never count
    together, so the forgotten ones are void. The node requests a new version if necessary.
 2. The node has every decided value again: it has bootstrapped, and has received its groups' tails from their leaders.
+
+The second step needs a majority that has forgotten nothing, or else every voter. But a store that has only been through
+a reboot is *intact*: it has all that it synced. So it waits `PATIENCE_MS` for a missing voter, and then counts towards
+a majority. Only unsynced entries can be lost that way, and no voter has applied those. A recent snapshot of a running
+node looks intact too, so the operator must declare it (`quorate start --restored`).
 
 A store that may have been restored from a backup also abstains, until its peers have ruled that out. If several
 replicas have lost their disks, they keep abstaining where they could show half a transaction
@@ -27,8 +31,9 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import FEATURE_LEVEL_MIN
-from quorate.base.ports import Space
+from quorate.base.feature_level import FEATURE_LEVEL_MIN, LEVEL_0_12
+from quorate.base.ports import Space, Witness
+from quorate.dynamo.store.bootstrap import PATIENCE_MS
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.paxos.ledger import Memory
 from quorate.node.common.context import NodeContext
@@ -40,6 +45,9 @@ from quorate.storage.documents import load_number, save_number
 log = logging.getLogger(__name__)
 
 FORGOTTEN_KEY: Final = b"forgotten register votes"
+INTACT_KEY: Final = b"forgot only unsynced votes"
+CONNECTED_PATIENCE_MS: Final = 30_000.0
+"""How long an intact store waits for a voter that is connected, and so will probably vote soon."""
 CHECK_INTERVAL_MS: Final = 100.0
 RENEWAL_INTERVAL_MS: Final = 2_000.0
 _EVERY_VERSION: Final = -1
@@ -66,7 +74,11 @@ class RegisterVotes:
         """The newest ring version whose votes this node may have forgotten; None if it remembers all."""
         self._damaged: dict[int, bool] | None = None
         """The partitions to bootstrap again, if damaged records are the only reason to abstain. None means all."""
+        self._is_intact = bool(load_number(node.ports.engine, INTACT_KEY, 0))
+        """True if reboots are the only reason for the latest recovery."""
+        self._waiting_since_ms = node.ports.clock.monotonic_ms()
         self._tails = storage.tails
+        self._tails.may_go_on = self._may_go_on
         self._withheld = storage.withheld
         self._emptied = storage.emptied
         self._emptied.votes_forgotten = self._has_forgotten
@@ -85,10 +97,22 @@ class RegisterVotes:
         self._may_be_new = lost_memory and next(engine.scan(Space.DATA, b"", _END), None) is None
         if self._may_be_new and self._ports.options.anti_entropy_interval_ms > 0:
             self._emptied.begin()
-        if lost_memory or engine.report.may_have_lost_writes or self._tails.damaged:
+        if lost_memory or self._tails.damaged:
             self._forget_all()
+        elif engine.report.may_have_lost_writes:
+            self._forget_all(self._has_only_rebooted())
         elif self._forgotten is not None:
             self._begin_recovery()
+
+    def _has_only_rebooted(self) -> bool:
+        """False also if the reboot has interrupted the recovery from a worse loss, or if leaders of 0.11, which apply
+        unsynced entries, may have been running."""
+        was_intact = self._is_intact or (self._forgotten is None and not self._tails.forgot)
+        return was_intact and self._ports.engine.report.witness == Witness.SILENT and self._view.level >= LEVEL_0_12
+
+    def _may_go_on(self, voters: tuple[int, ...]) -> bool:
+        patience_ms = CONNECTED_PATIENCE_MS if all(map(self._peers.connected, voters)) else PATIENCE_MS
+        return self._is_intact and self._ports.clock.monotonic_ms() - self._waiting_since_ms >= patience_ms
 
     def forget(self) -> None:
         """Abstain on all registers, because this store has forgotten votes. Raises `StorageError`."""
@@ -109,11 +133,11 @@ class RegisterVotes:
                 except StorageError as error:
                     log.debug("the disk has failed, so the node is read-only and keeps abstaining (%s)", error)
 
-    def _forget_all(self) -> None:
+    def _forget_all(self, is_intact: bool = False) -> None:
         if self._ports.options.anti_entropy_interval_ms <= 0:
             return  # Without anti-entropy the node could never recover, so it serves what it has.
         self._damaged = None
-        self._abstain()
+        self._abstain(is_intact)
 
     def _on_damaged(self, key: bytes) -> None:
         """Abstain, and bootstrap the key's partition again, because its record is damaged. Raises `StorageError`."""
@@ -126,9 +150,11 @@ class RegisterVotes:
             self._damaged = {}
         if self._damaged is not None:
             self._damaged[key[0] << 8 | key[1]] = True
-        self._abstain()
+        self._abstain(False)
 
-    def _abstain(self) -> None:
+    def _abstain(self, is_intact: bool) -> None:
+        self._forgotten, self._is_intact = _EVERY_VERSION, is_intact
+        save_number(self._ports.engine, INTACT_KEY, 1 if is_intact else None)
         self._note(_EVERY_VERSION)
         self._begin_recovery()
 
@@ -156,8 +182,6 @@ class RegisterVotes:
 
     def _note(self, version: int | None) -> None:
         """Persist `version` as `_forgotten`. If this raises `StorageError`, the node keeps abstaining."""
-        if version == _EVERY_VERSION:
-            self._forgotten = version
         save_number(self._ports.engine, FORGOTTEN_KEY, version)
         self._forgotten = version
 
@@ -187,7 +211,12 @@ class RegisterVotes:
         elif self._forgotten == _EVERY_VERSION:
             self._note(version)
         elif version > self._forgotten:
-            self._bootstrap.begin(self._damaged)
+            self._waiting_since_ms = self._ports.clock.monotonic_ms()
+            if self._is_intact:
+                self._bootstrap.suspect_all()
+                self._bootstrap.wake()
+            else:
+                self._bootstrap.begin(self._damaged)
             if self._damaged is None:
                 self._tails.set_forgot(self._forgotten)
             self._note(None)

@@ -30,7 +30,7 @@ class Entry(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The leader's term, with the entry's number as `step`. Each of the records carries this ballot too."""
     records: dict[StorageKey, Body]
     needs_sync: bool = False
-    """True if the entry may be applied only after a majority has synced it."""
+    """True if the entry must be synced before it is applied, even in a group whose majority is all its voters."""
     has_transaction: bool = False
     """True if a transaction of several keys has written here. A backup holds such entries off."""
 

@@ -75,6 +75,8 @@ class TailStore:
         self.on_applied: Callable[[Tail, bytes, bytes], None] = lambda tail, key, body: None
         """Called with each record that is applied, if the cluster has several regions."""
         self.on_forgot: Callable[[], None] = lambda: None
+        self.may_go_on: Callable[[tuple[int, ...]], bool] = lambda voters: False
+        """Returns True if this node lacks only unsynced entries, and has stopped waiting for all of these voters."""
         self._failure = ""
         """Why the last attempt to apply entries has failed, or empty."""
         self._load()
@@ -110,6 +112,9 @@ class TailStore:
     def remembers(self, tail: Tail) -> bool:
         """False if this node may have lost entries of `tail`, and has accepted no leader's whole tail since."""
         return not self.forgot or tail.last.ring_version > self.forgot
+
+    def counts_in_takeover(self, tail: Tail) -> bool:
+        return self.remembers(tail) or self.may_go_on(tail.voters)
 
     def may_lack(self, key: bytes) -> bool:
         """True if this node may have lost a write of `key` that is still only in the other voters' tails."""

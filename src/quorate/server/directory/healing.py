@@ -33,6 +33,7 @@ from quorate.adapters.storage.salvage import (
     refuse_cutting_log,
     salvage,
 )
+from quorate.adapters.storage.shutdown_marker import mark_restored
 from quorate.adapters.storage.snapshot import Snapshot
 from quorate.base.errors import DamagedStore, StartupError, StorageError
 from quorate.base.ports import Space
@@ -68,10 +69,12 @@ class StoreHealing:
         """When this process last rebuilt the store, in seconds since 1970."""
         return self._rebuilds_s[-1] if self._rebuilds_s else None
 
-    def open(self, deliver: Deliver, block_cache_bytes: int) -> RocksDbEngine:
+    def open(self, deliver: Deliver, block_cache_bytes: int, is_restored: bool = False) -> RocksDbEngine:
         """Open the store. Raises `DamagedStore` before RocksDB would discard anything readable, or `StartupError`."""
         try:
             prepare(self._path)
+            if is_restored:
+                mark_restored(self._path)
         except OSError as error:
             raise open_error(self._path, error) from error
         return RocksDbEngine(self._path, deliver, block_cache_bytes=block_cache_bytes, on_torn_log=refuse_cutting_log)

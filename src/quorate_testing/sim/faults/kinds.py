@@ -16,6 +16,8 @@ BIT_FLIP: Final = "bit flip"
 BAD_BLOCK: Final = "bad block"
 BLACKOUT: Final = "blackout"
 FAILOVER: Final = "failover"
+REBOOT_TWO: Final = "reboot two"
+SLOW_HOST: Final = "slow host"
 DISK_FULL: Final = "disk full"
 DISK_ERROR: Final = "disk error"
 READ_ONLY: Final = "read only"
@@ -65,7 +67,7 @@ KINDS: Final = (
     *OF_REGIONS,
 )
 """Those that a run draws from by default."""
-ALL_KINDS: Final = (*KINDS, BAD_BLOCK, BLACKOUT, FAILOVER)
+ALL_KINDS: Final = (*KINDS, BAD_BLOCK, BLACKOUT, FAILOVER, REBOOT_TWO, SLOW_HOST)
 
 
 def enabled(kinds: Sequence[str], streams: Streams) -> list[str]:

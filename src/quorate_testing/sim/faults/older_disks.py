@@ -68,7 +68,9 @@ class OlderDisks:
             ):
                 self._scene.withheld(fault, SET_BACK, f"n{number} has acknowledged data that is nowhere else")
                 return
-            self._restore(number, picture, restarted)
+            # While a member is away, the operator must declare the restore. The node then acts as if it had noticed.
+            is_declared = bool(self._scene.register_names) and not cluster.whole()
+            self._restore(number, picture, restarted and not is_declared)
             self._scene.note(fault, "restored", f"n{number}, to what it was {after_ms:.0f} ms ago")
             self._scene.later(away_ms, lambda: self._start(number))
 

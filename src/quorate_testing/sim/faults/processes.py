@@ -7,9 +7,10 @@ between two turns of one moment, such as between a commit and the frames that fo
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from quorate_testing.sim.disk import Picture
-from quorate_testing.sim.faults.kinds import MEMBERSHIP, ONE_DOWN
+from quorate_testing.sim.faults.kinds import MEMBERSHIP, ONE_DOWN, REBOOT_TWO, SLOW_HOST
 from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
 from quorate_testing.sim.loop import Process
 from quorate_testing.sim.random_streams import SeededRng
@@ -32,6 +33,8 @@ class ProcessFaults:
             "wipe": self._wipe,
             "homes": self._write_replicas,
             "pause": self._pause,
+            REBOOT_TWO: self._reboot_two,
+            SLOW_HOST: self._slow_host,
             ONE_DOWN: self._one_down,
         }
 
@@ -87,6 +90,38 @@ class ProcessFaults:
     def _lose_power(self, victim: int, fault: Occurrence) -> None:
         if self._scene.lose_power(victim, fault):
             self._back(victim, fault.rng)
+
+    def _reboot_two(self, fault: Occurrence) -> str:
+        """Cut the power of two machines. One stays off for so long that the other must vote without it."""
+        rng, scene, cluster = fault.rng, self._scene, self._scene.cluster
+        members = cluster.awaited()
+        if len(members) < 2 or not cluster.whole() or cluster.bootstrap() or not all(map(cluster.remembers, members)):
+            return ""
+        victims = rng.sample(members, 2)
+        for victim, absence_ms in zip(
+            victims, (rng.uniform(20.0, 2_000.0), rng.uniform(15_000.0, 30_000.0)), strict=True
+        ):
+            if not scene.power_promised:  # Only a blackout may take acknowledged writes.
+                cluster.machines[victim].disk.write_back()
+            if cluster.lose_power(victim):
+                scene.history.unsynced_losses_us.append(cluster.loop.now_us)
+            scene.later(absence_ms, partial(self.start, victim))
+        return f"{victims}"
+
+    def _slow_host(self, fault: Occurrence) -> str:
+        """Let a process run for only a fifth of the time, like a host that swaps."""
+        rng, cluster = fault.rng, self._scene.cluster
+        victim, period_ms, periods = self._scene.victim(rng), rng.uniform(200.0, 1_500.0), 3 + rng.below(10)
+        if not victim:
+            return ""
+
+        def pause() -> None:
+            if (process := cluster.machines[victim].process) is not None:
+                self._pause_for(victim, process, 0.8 * period_ms)
+
+        for period in range(periods):
+            self._scene.later(period * period_ms, pause)
+        return f"n{victim}, {periods} times in {periods * period_ms:.0f} ms"
 
     def hit(self, victim: int, how: str, fault: Occurrence) -> None:
         """Kill a member, cut its power, or take its disk, as far as that is allowed now."""
@@ -179,6 +214,9 @@ class ProcessFaults:
     def _paused(self, victim: int, process: Process, rng: SeededRng) -> str:
         long = rng.chance(0.15)
         pause_ms = rng.uniform(3_000.0, 20_000.0) if long else rng.uniform(20.0, 3_000.0)
+        return self._pause_for(victim, process, pause_ms)
+
+    def _pause_for(self, victim: int, process: Process, pause_ms: float) -> str:
         until_us = self._scene.cluster.loop.now_us + int(pause_ms * 1000)
         process.pause(until_us)
         self._scene.cluster.network.process_paused(victim, until_us)

@@ -35,6 +35,7 @@ SUBJECTS: Final = (
     "buckets",
     "registers",
     "groups",
+    "elections",
     "regions",
     "data_model",
     "transactions",

@@ -26,6 +26,8 @@ LOSSES: Final = ("all", "all", "some", "none")
 LOOK_INTERVAL_MS: Final = 0.2
 LOOKS_MAX: Final = 100
 ABSENCES_MS: Final = (20.0, 500.0)
+LONG_ABSENCE_MS: Final = 22_000.0
+"""After some blackouts, one machine stays off for this long, and the others go on without it."""
 
 
 class Blackouts:
@@ -82,10 +84,11 @@ class Blackouts:
             victims = rng.sample(present, rng.choice((len(present), len(present) // 2 + 1)))
             spread_ms, losses = rng.choice(SPREADS_MS), {number: rng.choice(LOSSES) for number in victims}
         self._scene.note(fault, BLACKOUT, f"of {sorted(losses)}")
+        absent = rng.choice(sorted(losses)) if rng.chance(0.3) else 0
         for number, loss in losses.items():
-            self._scene.later(spread_ms * rng.random(), partial(self._cut, number, loss, fault))
+            self._scene.later(spread_ms * rng.random(), partial(self._cut, number, loss, number == absent, fault))
 
-    def _cut(self, number: int, loss: str, fault: Occurrence) -> None:
+    def _cut(self, number: int, loss: str, stays_off: bool, fault: Occurrence) -> None:
         scene, cluster = self._scene, self._cluster
         if not cluster.machines[number].up:
             return
@@ -94,4 +97,7 @@ class Blackouts:
         if not scene.power_promised:
             self._table.blackout_us = cluster.loop.now_us
         scene.note(fault, "power lost", f"n{number}, {cluster.lose_power(number, loss == 'all')} batches")
-        scene.later(fault.rng.uniform(*ABSENCES_MS), lambda: self._faults.processes.start(number))
+        scene.later(
+            LONG_ABSENCE_MS if stays_off else fault.rng.uniform(*ABSENCES_MS),
+            lambda: self._faults.processes.start(number),
+        )

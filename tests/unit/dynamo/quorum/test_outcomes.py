@@ -174,7 +174,7 @@ def test_a_repeat_does_not_bring_back_a_key_whose_tombstone_was_collected(confli
     cluster.put(1, KEY, b"first", operation=7)
     cluster.overwrite(1)
     cluster.delete(1, KEY, None)
-    cluster.world.run(100)
+    cluster.world.run(300)
     cluster.wait(GRACE_HOURS + 1)
     collect(cluster)
     assert cluster.bodies(KEY) == [None] * 3

@@ -218,17 +218,19 @@ def known_to_two(cluster: SmallCluster) -> list[int]:
 )
 def test_a_replica_that_has_forgotten_votes_again_when_it_has_learned(loss: str, durability: Any) -> None:
     defaults = BucketProperties(conflicts="none", strict=True, durability=durability)
-    cluster = SmallCluster(3, defaults=defaults, anti_entropy=True)
+    # From level 11, a majority goes on after a power failure, and a snapshot must be declared.
+    cluster = SmallCluster(3, defaults=defaults, anti_entropy=True, level=10 if loss == "power" else 11)
     snapshot = dict(cluster.engines[cluster.preference_list(b"k")[0][0]].data)
     first, second, third = known_to_two(cluster)
     version = cluster.nodes[second].view.version
     if loss == "damage":
+        cluster.apply_tails()
         damage(cluster, first, b"k")
     cluster.kill(first)
     if loss == "disk":
         cluster.wipe(first)
     elif loss == "snapshot":
-        cluster.set_back(first, snapshot, machine_restarts=True)
+        cluster.set_back(first, snapshot, machine_restarts=False)
     elif loss == "power":
         cluster.engines[first].lose_power()
     cluster.kill(second)

@@ -9,8 +9,9 @@ have been restored therefore:
   its original.
 - reuses its actor ids once more than half of the other members know of no later incarnation. If a later incarnation had
   reused the ids, one of those members would have met it. Until then, each key that it writes gets a new actor.
-- votes once a majority, including itself, has known of no later incarnation for `SETTLED_MS`. Only members that were
-  connected when its disk was last written count, unless all voters agree.
+- votes once a majority, including itself, has known of no later incarnation for `SETTLED_MS`. Members that were not
+  connected when its disk was last written may be outdated too, so with them it waits `OUTDATED_CHECKS` times as long,
+  unless all voters agree.
 
 If a peer does know a later incarnation, the store was restored. It then uses new actor ids, treats its votes as lost,
 and copies its data from the other replicas before it answers reads.
@@ -29,6 +30,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import PeerError, StorageError
+from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.answers import ask
@@ -71,6 +73,7 @@ assert LOOK_INTERVAL_MS + GAP_MAX_MS + PEER_SILENCE_TIMEOUT_MS < COEXISTENCE_MS
 SETTLED_MS: Final = 5_000.0
 """How long a possibly restored store waits before it votes. If it is a copy of a running store, the peers refuse it
 within this time."""
+OUTDATED_CHECKS: Final = 3
 
 
 ALIEN: Final = (
@@ -145,9 +148,8 @@ class Incarnations(Component):
         self._attested: dict[int, bool] = {}
         """Maps each member that has sent a greeting to True if that member knows of no later incarnation of this
         store."""
-        self._votes_attested = not node.view.other_numbers
-        """True if the previous check found no sign that this store was restored. Voting needs two such checks in a
-        row."""
+        self._attested_checks = int(not node.view.other_numbers)
+        """In how many checks in a row a majority had no sign that this store was restored."""
         self._recent = stored.recent
         node.ports.tasks.add("incarnations", self._look, LOOK_INTERVAL_MS)
         node.ports.tasks.add("restored-disk-check", self._look_at_votes, SETTLED_MS)
@@ -256,18 +258,19 @@ class Incarnations(Component):
             self._storage.epochs.vouch()
 
     def _look_at_votes(self) -> float | None:
-        """Let this node vote again if, in two checks in a row, enough members knew of no later incarnation."""
+        """Let this node vote again if, in enough checks in a row, a majority knew of no later incarnation."""
         if not self._rings.doubted:
             return None
         voters = self._rings.chain.ring.voters
         others = [number for number in voters if number != self._ports.number]
         attesting = [number for number in others if self._attested.get(number, False)]
         witnesses = 1 + sum(number in self._last.recent for number in attesting)
-        enough = len(attesting) == len(others) or witnesses >= majority(voters)
-        if enough and self._votes_attested:
+        are_current = len(attesting) == len(others) or witnesses >= majority(voters)
+        enough = are_current or (1 + len(attesting) >= majority(voters) and self._view.level >= LEVEL_0_12)
+        self._attested_checks = self._attested_checks + 1 if enough else 0
+        if self._attested_checks > (1 if are_current else OUTDATED_CHECKS):
             self._rings.trust()
             return None
-        self._votes_attested = enough
         return SETTLED_MS
 
     def _set_back(self, member: int, met: list[int]) -> None:

@@ -30,6 +30,7 @@ from quorate.metadata.paxos.protocol import (
     Accept,
     Ballot,
     Prepare,
+    Reason,
     Refusal,
     Reply,
     RingValue,
@@ -314,7 +315,7 @@ class RingDecisions(Component):
             lost = " ".join(f"--lost {shell_word(name)}" for name in self._peers.names(away))
             text += (
                 f", and what it has voted for may be known to {names} alone. Start {names}; if it is lost for good, run"
-                f" `quorate force {lost}`"
+                f" `quorate force {lost}`. After a mere reboot, retry in half a minute instead"
             )
         else:
             one = forgetful[-1]
@@ -330,6 +331,10 @@ class RingDecisions(Component):
 
     # --- voting ---
 
+    def _votes_soon(self) -> bool:
+        """True after a reboot, while all members are there to confirm that this store was not restored."""
+        return self._chain.doubted and not self._chain.is_recovering and not self._peers.disconnected
+
     def vote(self, member: int, message: Prepare | Accept) -> None:
         """Answer the proposer `member`, which may be this node, once the answer is durable."""
 
@@ -339,6 +344,8 @@ class RingDecisions(Component):
                 return
             if isinstance(answer, Refusal) and answer.ring is not None:
                 answer = replace(answer, ring=self._rings.for_member(member, answer.ring))
+            elif isinstance(answer, Refusal) and answer.reason == Reason.ABSTAINS and self._votes_soon():
+                answer = replace(answer, reason=Reason.OUTBID)  # The proposer must retry, not report a lost store.
             self._ports.transport.send(member, answer)
 
         chain = self._chain

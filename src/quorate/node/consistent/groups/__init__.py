@@ -4,13 +4,12 @@ A *group* is the keys that have the same replicas, its *voters*. One voter, the 
 appends the records that they write to a short replicated log, the *tail*. The voters later *apply* these entries to
 ordinary storage, and drop them. So repair, backups and plans work on records, as in every other bucket.
 
-Read `replica.registers.tail` first, then `leader`, `follower`, `executor` and `programs`.
+Read `replica.registers.tail` first, then `leader`, `follower`, `election`, `executor` and `programs`.
 
 Invariants:
 1. A tail changes only by Paxos under one ring version, so a group's decided entries form one sequence.
 2. No reply leaves before a majority has accepted everything that it depends on. That includes reads.
-3. Storage holds only decided records, and those of a transaction only after a majority has synced it. So anti-entropy
-   may copy records singly.
+3. Storage holds only decided records that no power failure can undo. So anti-entropy may copy records singly.
 4. An entry leaves the tail only when a majority has applied and synced it.
 5. A leader relies on its own storage only if that is known to be complete (`loads`).
 6. A group serves the keys that a plan gives it only after their former group has copied its tail over (`handover`).

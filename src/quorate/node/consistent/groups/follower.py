@@ -51,7 +51,7 @@ class Follower:
             if term == message.term and now_ms < due_ms:
                 return
             self._sending[tail.voters] = (message.term, now_ms + sum(map(size_of, entries)) / BYTES_PER_MS_MIN)
-        remembers = self._store.remembers(tail)
+        remembers = self._store.counts_in_takeover(tail)
         promise = Promise(message.ring_version, tail.voters, tail.promised, remembers, tail.last, previous, entries)
         self._commits.wait(False, _call_if_stored, partial(self._node.peers.send, member, promise))
 

@@ -15,6 +15,7 @@ from quorate.base.failure import WITH_CONFLICTS
 from quorate.base.keyspace import bucket_of_storage_key
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.consistent.groups.election import Election
 from quorate.node.consistent.groups.executor import Executor, Job, fail, lacking_majority
 from quorate.node.consistent.groups.handover import Copier, copy_targets
 from quorate.node.consistent.groups.key_writes import latest_record
@@ -52,6 +53,7 @@ class Group:
         self._resume = resume
         self._on_drained = on_drained
         self.tail = tail
+        self.election = Election(node, tail)
         self.leader: Leader | None = None
         self._copier: Copier | None = None
         self.parked: list[Job] = []
@@ -99,6 +101,9 @@ class Group:
         if term > self.tail.promised:
             self._node.storage.tails.promise(self.tail, term)
             self.term_ms = self.heard_ms = self._node.ports.clock.monotonic_ms()
+            self.election.on_new_leader()
+            if self.leader is not None:
+                self.election.on_deposed()
             self.step_down()
 
     def step_down(self) -> None:

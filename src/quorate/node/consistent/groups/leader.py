@@ -152,7 +152,7 @@ class Leader:
     def _take_over_if_possible(self) -> None:
         """A takeover needs a majority that has lost nothing, or else every voter."""
         tail, promises = self.tail, self._promises
-        remembering = self._store.remembers(tail) + sum([promise.remembers for promise in promises.values()])
+        remembering = self._store.counts_in_takeover(tail) + sum([promise.remembers for promise in promises.values()])
         if self.first or self.has_ended or (remembering < self.majority and len(promises) < len(self._followers)):
             return
         latest = max(promises.values(), key=lambda promise: promise.last, default=None)
@@ -174,6 +174,16 @@ class Leader:
         """True if this node is connected to enough voters to form a majority."""
         peers = self._node.peers
         return 1 + sum([peers.connected(follower.number) for follower in self._followers]) >= self.majority
+
+    def successor(self) -> int:
+        """The healthy follower that has confirmed the most entries, or 0 if there is none."""
+        peers, now_ms = self._node.peers, self._node.ports.clock.monotonic_ms()
+        ranked = [
+            (one.number not in peers.detector.silent, one.end, one.number)
+            for one in self._followers
+            if peers.usable(one.number) and one.read_only_until_ms <= now_ms
+        ]
+        return max(ranked)[2] if ranked else 0
 
     # --- the next entry ---
 
@@ -402,13 +412,21 @@ class Leader:
         asking = [follower for follower in self._followers if follower.number == member]
         for follower in asking:
             follower.wanted = tail.last.step
-        if any(entry.needs_sync for entry in tail.after(tail.stable)) and self._sync_up_to < tail.last.step:
+        if any(self._must_be_synced(entry) for entry in tail.after(tail.stable)) and self._sync_up_to < tail.last.step:
             self._sync_up_to = tail.last.step
             self._replicate([*asking, *self._fastest()])
         elif asking:
             self._send(asking[0], False, False)
         elif tail.stable < tail.last.step and not self._rounds:  # Early replies leave their entries unconfirmed.
             self._replicate(self._fastest())
+
+    def _must_be_synced(self, entry: Entry) -> bool:
+        """True if `entry` is stable only once a majority has synced it.
+
+        After a power failure, a majority may go on without the only voter that still has an unsynced entry. Had that
+        voter applied it, repair would later bring the lost write back.
+        """
+        return entry.needs_sync or self.majority < len(self.tail.voters)
 
     def _reached(self, own: int, numbers: list[int]) -> int:
         """The highest number that a majority has reached."""
@@ -422,7 +440,7 @@ class Leader:
         own = tail.synced.step if is_same_term(tail.synced, self.term) else 0
         synced = self._synced_by_majority = self._reached(own, [one.synced for one in followers])
         decided = self._reached(tail.last.step, [one.end for one in followers])
-        while tail.stable < decided and (tail.stable < synced or not tail.entry(tail.stable + 1).needs_sync):
+        while tail.stable < decided and (tail.stable < synced or not self._must_be_synced(tail.entry(tail.stable + 1))):
             tail.stable += 1
         for follower in followers:
             if follower.sent_stable < follower.wanted <= tail.stable:

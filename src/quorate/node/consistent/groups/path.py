@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from quorate.base.failure import WITHOUT_CONFLICTS, Failure
-from quorate.dynamo.quorum.forward import ForwardOperation, reachable
+from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get, Put
 from quorate.dynamo.quorum.jobs import Job as Request
@@ -30,7 +30,7 @@ from quorate.node.common.requests.admission import Admission, request_of
 from quorate.node.common.requests.path import Path
 from quorate.node.consistent.groups.executor import Job, lacking_majority
 from quorate.node.consistent.groups.get import RegisterGet
-from quorate.node.consistent.groups.repeat_policies import GetRepeats, WriteRepeats
+from quorate.node.consistent.groups.repeat_policies import Challenge, GetRepeats, WriteRepeats
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.lock_table import LockTable
 from quorate.values.elements.changes import ALWAYS, ASSIGN, GET_AND_EXPIRE, IF_PRESENT, Change
@@ -38,6 +38,8 @@ from quorate.values.elements.elements import EXPIRY
 from quorate.values.registers.completions import Deliveries
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import is_ordinary
+
+_BUSY: Final = Failure("overloaded", "the leader of the key's replicas is busy; try again")
 
 
 class KeyLocks(Protocol):
@@ -114,8 +116,9 @@ class GroupPath(Path):
         if self._is_for_others(get):
             get.reply(self._cannot_serve(get))
         else:
-            forward = ForwardOperation(self.parts, get, reachable(self.peers, targets, False), GetRepeats(may_lead))
-            forward.start(self._get_as_fallback, self.restart_get)
+            challenge = Challenge(self.groups, get.placement, targets[0] if targets and may_lead else 0)
+            forward = ForwardOperation(self.parts, get, targets, GetRepeats(challenge, may_lead))
+            forward.start(partial(self._on_get_unserved, challenge), self.restart_get)
 
     def _read_at_leader(self, get: Get) -> None:
         if self.groups.leads(get.placement, get.key, get.is_forwarded):
@@ -123,11 +126,11 @@ class GroupPath(Path):
         else:
             self._forward_get(get)
 
-    def _get_as_fallback(self, get: Get) -> None:
-        if self.groups.take_over(get.placement):
+    def _on_get_unserved(self, challenge: Challenge, get: Get) -> None:
+        if challenge.replace_target():
             self._queue_get(get)
         else:
-            get.reply(self.load.get_failed(self._unreachable(get.placement)))
+            get.reply(self.load.get_failed(_BUSY if challenge.target_stays() else self._unreachable(get.placement)))
 
     def _queue_get(self, get: Get) -> None:
         if get.request.r == get.bucket.n:
@@ -172,9 +175,10 @@ class GroupPath(Path):
         is_relayed = delivery is not None and (put.is_forwarded or delivery.member != self.ports.number)
         self._number(put)
         targets, may_lead = self._targets(put)
-        policy = WriteRepeats(self.view, self.groups, put, request_of(put), may_lead, is_relayed)
+        challenge = Challenge(self.groups, put.placement, targets[0] if targets and may_lead else 0)
+        policy = WriteRepeats(self.view, challenge, put, request_of(put), may_lead, is_relayed)
         forward = ForwardOperation(self.parts, put, targets, policy)
-        forward.start(self._put_as_fallback, self._relay_again if is_relayed else self.restart_put)
+        forward.start(partial(self._on_put_unserved, challenge), self._relay_again if is_relayed else self.restart_put)
 
     def _number(self, put: Put) -> None:
         """Number a write, so that the register recognises a repeat (`completions`). Transaction steps need no
@@ -188,13 +192,13 @@ class GroupPath(Path):
     def _relay_again(self, request: PutRequest, reply: PutReply) -> None:
         self.node.put(request, reply, request.timeout_ms)
 
-    def _put_as_fallback(self, put: Put) -> None:
+    def _on_put_unserved(self, challenge: Challenge, put: Put) -> None:
         if put.placement.coordinates and self._is_read_only_for(put):
-            super()._put_as_fallback(put)
-        elif self.groups.take_over(put.placement):
+            self._put_as_fallback(put)
+        elif challenge.replace_target():
             self.coordinate_put(put)
         else:
-            self.refuse(put, self._unreachable(put.placement))
+            self.refuse(put, _BUSY if challenge.target_stays() else self._unreachable(put.placement))
 
 
 def change_register_expiry(

@@ -13,7 +13,7 @@ from quorate.base.failure import Code, Failure
 from quorate.dynamo.load import Load
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.repeat_policy import GIVE_UP, REPEAT, RESTART, USUAL, RepeatPolicy
-from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.ring.view import ClusterView, Placement
 from quorate.node.common.requests.forward import RepeatById
 from quorate.node.consistent.groups.follower import UNCONFIRMED_GET, UNCONFIRMED_PUT
 from quorate.node.consistent.groups.service import Groups
@@ -25,30 +25,63 @@ def _is_leaders_fault(failure: Failure) -> bool:
     return failure.kind == "unavailable" and failure.code is not Code.BUCKET_REPLACED
 
 
+class Challenge:
+    """Decides whether a request that `target` has not served lets this node take the lead (`election`).
+
+    `target` is 0 if this node cannot lead, or had no voter to ask.
+    """
+
+    def __init__(self, groups: Groups, placement: Placement, target: int) -> None:
+        self._groups, self._placement, self._target = groups, placement, target
+        self._is_refused = False
+
+    def on_refused(self) -> bool:
+        """Note that the target has failed the request. Returns True if another leader should try it."""
+        self._is_refused = not (self._target and self._groups.election_of(self._placement).backs_off())
+        return not self.target_stays()
+
+    def on_late(self, is_last_third: bool, has_target_stopped: bool) -> bool:
+        """Returns True if another leader should try the request. A leader that makes no progress has refused it."""
+        if is_last_third and self._groups.election_of(self._placement).is_leader_stuck():
+            return self.on_refused()
+        return (is_last_third or has_target_stopped) and not self.target_stays()
+
+    def target_stays(self) -> bool:
+        """True if the target leads, and is merely busy."""
+        return not self._is_refused and 0 < self._target == self._groups.answering_leader(self._placement)
+
+    def replace_target(self) -> bool:
+        """Take over, unless another voter has just done so. False if the request has no new leader to go to."""
+        if self._target and self._groups.answering_leader(self._placement) not in (0, self._target):
+            return True
+        return not self.target_stays() and self._groups.take_over(self._placement)
+
+
 class GetRepeats(RepeatPolicy):
     """A get is always safe to repeat."""
 
-    def __init__(self, may_lead: bool) -> None:
+    def __init__(self, challenge: Challenge, may_lead: bool) -> None:
         super().__init__(False)
+        self._challenge = challenge
         self.may_take_over = may_lead
 
     def step_after(self, failure: Failure) -> int:
         if failure is UNCONFIRMED_GET:
             return RESTART
-        return GIVE_UP if self.may_take_over and _is_leaders_fault(failure) else USUAL
+        return GIVE_UP if self.may_take_over and _is_leaders_fault(failure) and self._challenge.on_refused() else USUAL
 
     def stops_waiting(self, is_last_third: bool, has_target_stopped: bool) -> bool:
-        return self.may_take_over and (is_last_third or has_target_stopped)
+        return self.may_take_over and self._challenge.on_late(is_last_third, has_target_stopped)
 
 
 class WriteRepeats(RepeatById):
     """A write with a number (`completions`) is safe to repeat, but only for the node that numbered it."""
 
     def __init__(
-        self, view: ClusterView, groups: Groups, put: Put, request: PutRequest, may_lead: bool, is_relayed: bool
+        self, view: ClusterView, challenge: Challenge, put: Put, request: PutRequest, may_lead: bool, is_relayed: bool
     ) -> None:
         super().__init__(put, request)
-        self._view, self._groups, self._placement, self._may_lead = view, groups, put.placement, may_lead
+        self._view, self._challenge, self._placement, self._may_lead = view, challenge, put.placement, may_lead
         step = request.step
         # Never resend a transaction's commit. Another transaction could block the second attempt, which would then not
         # learn that the first had succeeded.
@@ -77,10 +110,10 @@ class WriteRepeats(RepeatById):
     def step_after(self, failure: Failure) -> int:
         if failure is UNCONFIRMED_PUT:
             return RESTART
-        if self._may_lead and _is_leaders_fault(failure):
+        if self._may_lead and _is_leaders_fault(failure) and self._challenge.on_refused():
             return GIVE_UP
         # A target that reports "unknown" may be stopping, or cut off from the other replicas.
-        return REPEAT if self._is_numbered and failure.kind == "unknown" else USUAL
+        return REPEAT if self._is_numbered and failure.kind == "unknown" and self._challenge.on_refused() else USUAL
 
     def may_retry(self, load: Load, has_target_stopped: bool) -> bool:
         """The retry budget protects slow replicas from extra load, so it does not apply if the target has stopped."""
@@ -91,8 +124,9 @@ class WriteRepeats(RepeatById):
         return super().may_retry(load, has_target_stopped)
 
     def stops_waiting(self, is_last_third: bool, has_target_stopped: bool) -> bool:
-        return (self._leads_for_sender or self.may_take_over) and (is_last_third or has_target_stopped)
+        may_lead = self._leads_for_sender or self.may_take_over
+        return may_lead and self._challenge.on_late(is_last_third, has_target_stopped)
 
     def on_unanswered(self) -> None:
         if self._leads_for_sender:
-            self._groups.take_over(self._placement)
+            self._challenge.replace_target()

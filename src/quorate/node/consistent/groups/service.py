@@ -1,7 +1,7 @@
 """The groups of one node: finds a key's group and its leader, hands it the requests, and routes the groups' messages.
 
 Leaders are chosen on demand, so an idle group costs nothing. A voter follows the leader of the highest term that it
-knows. It takes over when a request or a reader needs a leader, and that one cannot be reached or has refused.
+knows. It takes over when a request or a reader needs a leader, and that one has failed (`election`).
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from quorate.dynamo.ring.schemes import is_copied
 from quorate.dynamo.ring.view import Placement
 from quorate.node.common.buckets.live_buckets import RETIRED, LiveBuckets
 from quorate.node.common.context import NodeContext
+from quorate.node.consistent.groups.election import SILENT_MS, Election
 from quorate.node.consistent.groups.executor import Executor, Job, fail, lacking_majority
 from quorate.node.consistent.groups.follower import Follower, check_term
 from quorate.node.consistent.groups.group import Group
@@ -32,10 +33,6 @@ from quorate.values.registers.register_types import NO_BALLOT
 from quorate.values.requests import PutRequest
 
 LOOK_MS: Final = 50.0
-SILENT_MS: Final = 300.0
-"""A voter with entries asks for a leader if it has heard from none for this long."""
-HAND_BACK_MS: Final = 5_000.0
-"""A group's first voter takes the lead back from another after this long, so that leaders stay spread evenly."""
 _NEEDS_ALL: Final = "conflicts is being changed, so every replica is needed, and cannot be reached: "
 
 
@@ -61,6 +58,7 @@ class Groups:
         self._drained: set[tuple[int, ...]] = set()
         """The former groups that are known to have drained under this ring (`handover`)."""
         self._hurried_ms: dict[tuple[int, ...], float] = {}
+        self._is_stopping = False
         self._task = node.ports.tasks.add("group-leaders", self._look)
         self._store.on_awaited = self._on_awaited
         self._store.on_gap = self.loads.forget
@@ -100,13 +98,29 @@ class Groups:
         node = self._node
         return node.view.serves and not node.read_only_mode.broken and not node.storage.registers.has_forgotten()
 
+    def can_vote(self) -> bool:
+        """True if this node takes part, and has every tail again that it may have lost."""
+        return self.takes_part() and not self._forgotten_tails()
+
     def known_leader(self, voters: tuple[int, ...]) -> int:
         """The leader that this node follows, which may be itself. 0 if it knows none, or cannot reach that one."""
         tail = self._store.tails.get(voters)
         if tail is None or tail.promised.ring_version <= self._store.forgot:
             return 0
         leader = tail.promised.proposer
-        return leader if leader in voters and self._node.peers.usable(leader) else 0
+        if leader in voters and (self._node.peers.usable(leader) or self._group(voters).election.leader_answers()):
+            return leader
+        return 0
+
+    def answering_leader(self, placement: Placement) -> int:
+        """The other voter that leads a partition's group, if it still answers; otherwise 0."""
+        voters = self.voters_of(placement)
+        leader = self.known_leader(voters)
+        return leader if leader and self._group(voters).election.leader_answers() else 0
+
+    def election_of(self, placement: Placement) -> Election:
+        """This node must be a voter of the partition."""
+        return self._group(self.voters_of(placement)).election
 
     def route(self, voters: tuple[int, ...]) -> list[int]:
         """The voters to which this node's own requests go, in order.
@@ -114,8 +128,8 @@ class Groups:
         If the leader is out of reach, another voter comes first, as only the link to the leader may have failed.
         """
         node, own = self._node, self._node.ports.number
-        usable = [voter for voter in in_leader_order(voters) if node.peers.usable(voter)]
         tail, leader = self._store.tails.get(voters), self.known_leader(voters)
+        usable = [voter for voter in in_leader_order(voters) if voter == leader or node.peers.usable(voter)]
         if leader:
             usable.sort(key=lambda voter: voter != leader)
         elif tail is not None and tail.promised.proposer:
@@ -137,15 +151,23 @@ class Groups:
 
     def _is_due_to_lead(self, group: Group, key: bytes) -> bool:
         node, voters = self._node, group.tail.voters
-        if in_leader_order(voters)[0] != node.ports.number or node.read_only_mode.no_growth:
+        if in_leader_order(voters)[0] != node.ports.number or node.read_only_mode.no_growth or self._is_stopping:
             return False
-        is_settled = node.ports.clock.monotonic_ms() - group.term_ms > HAND_BACK_MS
-        is_healthy = is_settled and all(map(node.peers.usable, voters))
+        is_healthy = group.election.may_take_back(group.term_ms)
         return is_healthy and self.loads.is_complete(key, self._view.bucket_of(key).scheme)
 
     def take_over(self, placement: Placement) -> bool:
         """Begin to lead a partition's group. False if this node cannot vote there, or reaches no majority."""
         return placement.coordinates and self.takes_part() and self._group(self.voters_of(placement)).take_over()
+
+    def hand_over(self) -> bool:
+        """Ask other voters to lead this node's groups, because it is about to stop. Repeat it until it returns True."""
+        self._is_stopping = is_done = True
+        for voters, group in self.groups.items():
+            if group.leader is not None and (successor := group.leader.successor()):
+                self._node.peers.send(successor, Hurry(self._version, voters, group.tail.promised))
+                is_done = False
+        return is_done
 
     def latest(self, placement: Placement, key: bytes) -> Held:
         """This voter's latest record of a key, which may be outdated or undecided. Raises `StorageError`."""
@@ -369,7 +391,11 @@ class Groups:
                 self._hurry(tail.voters)
         elif self._view.ring.transition is None and tail.voters not in self._own_groups(False):
             group.abandon()
-        elif silent_ms > 2 * SILENT_MS and (self._store.is_awaited(tail) or self.known_leader(tail.voters)):
+        elif (
+            silent_ms > 2 * SILENT_MS
+            and (self._store.is_awaited(tail) or self.known_leader(tail.voters))
+            and not group.election.backs_off()
+        ):
             group.hurry(own)  # The leader does not answer, so take over.
         else:
             self._hurry(tail.voters)
@@ -437,6 +463,7 @@ class Groups:
         is_accepted = self._follower.on_accept(member, message, group.tail, age_ms)
         if group.tail.promised == message.term:
             group.heard_ms = self._node.ports.clock.monotonic_ms()
+            group.election.on_accept(message, age_ms)
             group.on_stable()
         if is_accepted:
             self._follower.answer(member, message, group.tail)

@@ -417,7 +417,7 @@ def an_undecided_write_stays_out_of_storage():
 def an_entry_stays_until_a_majority_has_applied_it():
     cluster = GroupCluster()
     cluster.drops = lambda sender, target, message: target == 3 and isinstance(message, Accept)
-    assert cluster.client(1).call("SET", "b:new", 1) == b"OK"
+    assert cluster.client(1).call("MSET", "b:new", 1, "c:y", 1) == b"OK"
     cluster.drops = lambda sender, target, message: isinstance(message, Accept)
     cluster.world.run(500)
     assert cluster.nodes[1].storage.tails.of(GROUP).entries or sum(map(bool, cluster.bodies(b"new"))) >= 2

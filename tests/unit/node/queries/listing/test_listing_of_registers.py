@@ -46,7 +46,7 @@ def test_a_range_shows_a_concurrent_write_only_if_it_is_decided(delete: bool, de
     cluster = Cluster()
     first, *others = cluster.preference_list(KEY)[0]
     cluster.put(first, KEY, b"decided")
-    cluster.world.run(50)
+    cluster.apply_tails()
     cluster.deaf = others
     pages: list[object] = []
     cluster.nodes[first].keys(LISTINGS[0], pages.append)

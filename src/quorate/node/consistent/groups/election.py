@@ -1,0 +1,91 @@
+"""Decides when a voter may take the lead from another. Safety never depends on these rules.
+
+A late reply does not show that the leader has failed: it may be overloaded, or this node may be the slow one. A new
+leader would help in neither case. So a voter replaces a connected leader only in these cases:
+
+- The leader has sent nothing for `SILENT_MS`, during which this node itself ran without a stall.
+- The leader refuses work, or makes no progress while a request waits. A voter that has lost the lead *backs off*
+  first, for twice as long each time.
+- The voter is the group's first, and has been healthy for `HAND_BACK_MS`. That keeps the leaders spread evenly.
+- Another voter asks it to, because that one is stopping or cannot reach the leader.
+
+There is no round of pre-votes, as in Raft. A voter that has lost its link to the leader sends its requests to another
+voter, which relays them while the leader answers.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.node.common.context import NodeContext
+from quorate.replica.registers.messages import Accept
+from quorate.replica.registers.tail import Tail, is_same_term
+
+SILENT_MS: Final = 300.0
+HAND_BACK_MS: Final = 5_000.0
+BACKOFF_MS: Final = 500.0
+BACKOFF_FACTOR_MAX: Final = 16
+CALM_MS: Final = 120_000.0
+"""A voter's backoff starts afresh if it has not lost the lead for this long."""
+
+
+class Election:
+    """One voter's opinion of its group's leader, and of itself as a candidate."""
+
+    def __init__(self, node: NodeContext, tail: Tail) -> None:
+        self._peers = node.peers
+        self._ports = node.ports
+        self._tail = tail
+        self._prompt_ms = self._deposed_ms = float("-inf")
+        """When a leader's message last arrived without delay, and when this voter last lost the lead."""
+        self._backoff_factor = 1
+        self._stable = 0
+        self._progress_ms = float("-inf")
+
+    def on_new_leader(self) -> None:
+        self._prompt_ms = self._progress_ms = self._ports.clock.monotonic_ms()
+
+    def on_accept(self, message: Accept, age_ms: float) -> None:
+        """A leader that receives nothing still sends its entries, so sending alone is no progress."""
+        now_ms = self._ports.clock.monotonic_ms()
+        if age_ms < SILENT_MS:
+            self._prompt_ms = now_ms
+        if message.stable != self._stable or message.early_replies or not self._tail.entries:
+            self._stable, self._progress_ms = message.stable, now_ms
+
+    def is_leader_stuck(self) -> bool:
+        patience_ms = SILENT_MS + self._peers.patience_ms(self._tail.voters)
+        return self._ports.clock.monotonic_ms() - self._progress_ms > 2 * patience_ms
+
+    def on_deposed(self) -> None:
+        now_ms = self._ports.clock.monotonic_ms()
+        was_calm = now_ms - self._deposed_ms > CALM_MS
+        self._backoff_factor = 1 if was_calm else min(2 * self._backoff_factor, BACKOFF_FACTOR_MAX)
+        self._deposed_ms = now_ms
+
+    def has_stalled_within(self, period_ms: float) -> bool:
+        return self._peers.detector.steady_ms(self._ports.clock.monotonic_ms()) < period_ms
+
+    def leader_answers(self) -> bool:
+        """True if another voter leads, and this one has no evidence that it has stopped."""
+        peers, voters, leader = self._peers, self._tail.voters, self._tail.promised.proposer
+        if leader == self._ports.number or leader not in voters or not peers.connected(leader):
+            return False
+        now_ms, heard_ms = self._ports.clock.monotonic_ms(), self._prompt_ms
+        # A voter that suspects most of the others is probably the slow one.
+        if peers.usable(leader) or 2 * sum([peers.usable(voter) for voter in voters]) <= len(voters):
+            heard_ms = max(heard_ms, self._ports.transport.heard_ms(leader))
+        timeout_ms = SILENT_MS if now_ms - self._deposed_ms > CALM_MS else 2 * SILENT_MS
+        return now_ms - heard_ms < timeout_ms + peers.patience_ms((leader,)) or self.has_stalled_within(timeout_ms)
+
+    def backs_off(self) -> bool:
+        """True if this voter must leave the lead even to a leader that refuses work."""
+        has_just_lost = self._ports.clock.monotonic_ms() - self._deposed_ms < self._backoff_factor * BACKOFF_MS
+        return (has_just_lost or self.has_stalled_within(2 * SILENT_MS)) and self.leader_answers()
+
+    def may_take_back(self, term_ms: float) -> bool:
+        """True if this voter is fit to replace the working leader whose term began at `term_ms`."""
+        tail, wait_ms = self._tail, self._backoff_factor * HAND_BACK_MS
+        if self._ports.clock.monotonic_ms() - term_ms <= wait_ms or self.has_stalled_within(wait_ms):
+            return False
+        return is_same_term(tail.last, tail.promised) and all(map(self._peers.usable, tail.voters))

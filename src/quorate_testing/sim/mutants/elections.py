@@ -1,0 +1,49 @@
+"""Planted bugs in the rules that choose a group's leader, and that let a majority go on after a power failure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.node.consistent.groups.election import Election
+from quorate.node.consistent.groups.leader import Leader
+from quorate.node.consistent.votes import RegisterVotes
+from quorate_testing.sim.mutants.groups import CHECKS, SCENARIO
+from quorate_testing.sim.mutants.patches import Patches
+from quorate_testing.sim.mutants.registry import mutant
+
+ONLY_SLOWER: Final = "it delays requests, and harms no data; a scenario covers it"
+
+
+@mutant("After a power failure, a takeover always needs every voter.", ("heal",), unseen_because=ONLY_SLOWER)
+def a_rebooted_voter_waits_for_ever(patches: Patches) -> None:
+    patches.replace(RegisterVotes, "_may_go_on", lambda self, voters: False)
+
+
+@mutant("A rebooted voter does not wait for a voter that has its lost entries.", CHECKS, unseen_because=SCENARIO)
+def a_rebooted_voter_does_not_wait(patches: Patches) -> None:
+    patches.replace(RegisterVotes, "_may_go_on", lambda self, voters: self._is_intact)
+
+
+@mutant("A reboot makes a store count as intact while it recovers from a lost disk.", CHECKS, unseen_because=SCENARIO)
+def a_reboot_hides_a_lost_disk(patches: Patches) -> None:
+    patches.replace(RegisterVotes, "_has_only_rebooted", lambda self: True)
+
+
+@mutant("A voter applies entries that a power failure can take from the others.", CHECKS, unseen_because=SCENARIO)
+def unsynced_entries_are_applied(patches: Patches) -> None:
+    patches.replace(Leader, "_must_be_synced", lambda self, entry: entry.needs_sync)
+
+
+@mutant("A voter replaces a working leader whose replies are late.", ("A",), unseen_because=ONLY_SLOWER)
+def a_late_reply_causes_a_takeover(patches: Patches) -> None:
+    patches.replace(Election, "leader_answers", lambda self: False)
+
+
+@mutant("A voter that keeps stalling takes the lead.", ("A",), unseen_because=ONLY_SLOWER)
+def a_stalling_voter_takes_the_lead(patches: Patches) -> None:
+    patches.replace(Election, "has_stalled_within", lambda self, period_ms: False)
+
+
+@mutant("A voter that has lost the lead competes again immediately.", ("A",), unseen_because=ONLY_SLOWER)
+def a_deposed_leader_does_not_back_off(patches: Patches) -> None:
+    patches.replace(Election, "on_deposed", lambda self: None)

@@ -1,0 +1,93 @@
+"""A group keeps a leader that works, and replaces one that does not."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.dynamo.quorum.messages import ForwardReply
+from quorate.replica.registers.messages import LoadAsk
+from tests.planted_bugs import caught
+from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
+
+pytestmark = pytest.mark.extended
+
+
+def write_for(cluster, duration_ms, nodes=GROUP):
+    """Write through each node five times a second, without awaiting replies. Returns the number of takeovers."""
+    before = cluster.counter("group_takeovers")
+    for _ in range(duration_ms // 200):
+        for node in nodes:
+            cluster.client(node).send(["INCR", f"b:{node}"])
+        cluster.world.run(200)
+    return cluster.counter("group_takeovers") - before
+
+
+def test_a_busy_leader_stays():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: isinstance(message, ForwardReply)
+    cluster.nodes[1].groups.groups[GROUP].leader.answers_early = False
+    assert write_for(cluster, 4_000) == 0
+    cluster.drops = lambda sender, target, message: False
+    assert cluster.client(2).call("INCR", "b:x") == 1
+
+
+def test_a_node_that_keeps_stalling_loses_the_lead_once():
+    cluster, takeovers = GroupCluster(), 0
+    for _ in range(15):
+        cluster.ports[1].pause(cluster.world.loop.now_us + 800_000)
+        cluster.muted.add(1)
+        takeovers += write_for(cluster, 800, (2, 3))
+        cluster.muted.clear()
+        cluster.world.run(5)
+        takeovers += write_for(cluster, 200)
+    assert takeovers <= 2 and cluster.leaders() != [1], "both healthy voters may have tried at the same moment"
+
+
+def test_the_first_voter_takes_the_lead_back_only_after_its_stalls_have_ended():
+    cluster = GroupCluster()
+    cluster.nodes[2].groups.groups[GROUP].take_over()
+    for _ in range(8):
+        cluster.nodes[1].peers.on_stall(cluster.ports[1].monotonic_ms())
+        assert write_for(cluster, 1_000, (1,)) == 0
+    write_for(cluster, 6_000, (1,))
+    assert cluster.leaders() == [1]
+
+
+def test_voters_that_all_fail_as_leaders_back_off():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: isinstance(message, LoadAsk)
+    for node in cluster.nodes.values():
+        node.storage.registers.abstains = lambda key: True
+    write_for(cluster, 12_000)
+    assert write_for(cluster, 8_000) <= 2 * len(GROUP)
+
+
+def test_a_silent_leader_is_replaced_within_a_second_by_a_voter_that_backs_off():
+    cluster = GroupCluster()
+    for node in (2, 1) * 4:
+        cluster.nodes[node].groups.groups[GROUP].take_over()
+        cluster.world.run(50)
+    cluster.drops = lambda sender, target, message: 1 in (sender, target)
+    assert cluster.client(2).call("INCR", "b:x") == 1
+
+
+def test_a_stopping_node_hands_over_its_lead_for_good():
+    cluster = GroupCluster()
+    cluster.kill(3)
+    client = cluster.client(1)
+    client.send(["INCR", "b:x"])
+    assert not cluster.nodes[1].groups.hand_over()
+    assert client.reply() == 1
+    cluster.come_back(3)
+    write_for(cluster, 7_000, (1,))
+    assert cluster.nodes[1].groups.hand_over() and cluster.leaders() == [2]
+
+
+@pytest.mark.sources
+def test_each_scenario_notices_its_bug():
+    with caught("a-late-reply-causes-a-takeover"):
+        test_a_busy_leader_stays()
+    with caught("a-stalling-voter-takes-the-lead"):
+        test_the_first_voter_takes_the_lead_back_only_after_its_stalls_have_ended()
+    with caught("a-deposed-leader-does-not-back-off"):
+        test_voters_that_all_fail_as_leaders_back_off()

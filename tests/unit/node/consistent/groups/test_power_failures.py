@@ -1,0 +1,120 @@
+"""A majority of intact stores serves after a power failure."""
+
+from __future__ import annotations
+
+import pytest
+from hiredis import ReplyError
+
+from quorate.base.failure import Failure
+from quorate.replica.registers.messages import Accept, GroupMessage
+from tests.planted_bugs import caught
+from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
+
+pytestmark = pytest.mark.extended
+RECOVERY_MS = 20_000
+
+
+def cut_power(cluster, *numbers):
+    for number in numbers:
+        cluster.kill(number)
+        cluster.engines[number].lose_power()
+
+
+def with_a_write_that_only_node_1_keeps(applies_ms=0):
+    """Nodes 1 and 2 acknowledge `b:x` = 1. Node 2 then loses power before it has synced that."""
+    cluster = GroupCluster()
+    synced, cluster.engines[2].held_syncs = dict(cluster.engines[2].data), []
+    cluster.drops = lambda sender, target, message: target == 3
+    assert cluster.client(1).call("INCR", "b:x") == 1
+    cluster.world.run(applies_ms)
+    cluster.kill(2)
+    cluster.set_back(2, synced, machine_restarts=True)
+    cluster.engines[2].held_syncs = None
+    cluster.drops = lambda sender, target, message: 1 in (sender, target) and isinstance(message, GroupMessage)
+    return cluster
+
+
+@pytest.mark.parametrize("rebooted", [(2, 3), (2,)])
+def test_two_of_three_serve(rebooted):
+    cluster = GroupCluster()
+    assert cluster.client(1).call("MSET", "b:x", 7, "c:y", 3) == b"OK"
+    cut_power(cluster, 1, *rebooted)
+    cluster.come_back(*rebooted)
+    assert not cluster.nodes[2].groups.can_vote()
+    cluster.world.run(RECOVERY_MS)
+    assert cluster.values_at(2) == [b"7", b"3"] and cluster.client(3).call("INCR", "b:x") == 8
+    assert cluster.nodes[2].groups.can_vote()
+
+
+def test_two_serve_that_lost_power_at_different_times_and_reboot_twice():
+    cluster = GroupCluster()
+    cut_power(cluster, 3)
+    cluster.world.run(20_000)
+    assert cluster.client(1).call("MSET", "b:x", 7, "c:y", 3) == b"OK"
+    cut_power(cluster, 1, 2)
+    cluster.come_back(2, 3)
+    cluster.world.run(1_000)
+    cut_power(cluster, 3)
+    cluster.come_back(3)
+    cluster.world.run(RECOVERY_MS + 10_000)
+    assert cluster.values_at(3) == [b"7", b"3"]
+
+
+def test_a_rebooted_voter_waits_for_a_connected_one():
+    cluster = with_a_write_that_only_node_1_keeps()
+    cluster.come_back(2)
+    cluster.world.run(RECOVERY_MS)
+    cluster.client(3).call("INCR", "c:y")
+    cluster.drops = lambda sender, target, message: False
+    cluster.world.run(3_000)
+    assert cluster.client(3).call("GET", "b:x") == b"1"
+
+
+def test_a_lost_write_does_not_return_with_the_third_node():
+    cluster = with_a_write_that_only_node_1_keeps(applies_ms=250)
+    cut_power(cluster, 1)
+    cluster.drops = lambda sender, target, message: False
+    cluster.come_back(2)
+    cluster.world.run(RECOVERY_MS)
+    assert cluster.client(3).call("GET", "b:x") == b"0"
+    cluster.come_back(1)
+    cluster.world.run(RECOVERY_MS)
+    assert [cluster.client(node).call("GET", "b:x") for node in GROUP] == [b"0"] * 3
+
+
+def test_a_voter_that_has_lost_its_disk_keeps_waiting_after_a_reboot():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: target == 3 and isinstance(message, Accept)
+    assert cluster.client(1).call("MSET", "b:x", 7, "c:y", 3) == b"OK"
+    cluster.drops = lambda sender, target, message: 1 in (sender, target) and isinstance(message, GroupMessage)
+    cluster.nodes[1].groups.groups[GROUP].step_down()  # Before it has applied the entry.
+    cluster.wipe(2)
+    cluster.come_back(2)
+    cluster.world.run(10_000)
+    cut_power(cluster, 1, 2)
+    cluster.come_back(2)
+    cluster.world.run(RECOVERY_MS)
+    assert isinstance(cluster.values_at(3), ReplyError)
+
+
+def test_a_change_right_after_a_reboot_does_not_advise_giving_up_a_living_node():
+    cluster = GroupCluster()
+    cut_power(cluster, 2, 3)
+    cluster.come_back(2, 3)
+    replies = []
+    cluster.nodes[1].delete_buckets([b"b"], replies.append, 0)
+    cluster.world.run(RECOVERY_MS)
+    (result,) = replies
+    assert not isinstance(result, Failure) or "--lost" not in result.message
+
+
+@pytest.mark.sources
+def test_each_scenario_notices_its_bug():
+    with caught("a-rebooted-voter-waits-for-ever"):
+        test_two_of_three_serve((2, 3))
+    with caught("a-rebooted-voter-does-not-wait"):
+        test_a_rebooted_voter_waits_for_a_connected_one()
+    with caught("unsynced-entries-are-applied"):
+        test_a_lost_write_does_not_return_with_the_third_node()
+    with caught("a-reboot-hides-a-lost-disk"):
+        test_a_voter_that_has_lost_its_disk_keeps_waiting_after_a_reboot()
