@@ -31,8 +31,8 @@ import uvloop
 from large_cluster import BUCKET, FOUNDERS, LargeCluster, address, copy_directory, large_cluster
 from local_nodes import say
 
+import quorate
 from quorate.base.limits import MIB
-from quorate.cli.connections.link import Link
 
 CLIENTS = 64
 MISSED_WRITES = 100
@@ -133,9 +133,9 @@ class Scenarios:
         self._measure("idle", _after(self._options.idle_seconds))
 
     def _write_some(self) -> None:
-        with Link(address(1)) as link:
+        with quorate.connect(address(1)) as db:
             for number in range(1, MISSED_WRITES + 1):
-                link.call("KV.PUT", b"%b:%d" % (BUCKET, number), "new", "W", "3")
+                db.bucket(BUCKET.decode()).put(str(number), b"new", w=3)
 
     def _warm_up(self) -> None:
         """Bring the tables' indexes and filters into the caches, as on nodes that have been running for a while."""

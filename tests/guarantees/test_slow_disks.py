@@ -6,12 +6,14 @@ import re
 import traceback
 from itertools import pairwise
 from pathlib import Path
+from random import Random
 
 import pytest
 
 from quorate.base.limits import COLD_REQUESTS_MAX, COLD_WAIT_MS_MAX
 from quorate.base.options import NodeOptions
 from quorate.dynamo.requests import GetRequest
+from tests.oracle.known import CONDITIONAL, LINES, REDIS_8
 from tests.unit.cluster_client import session_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import RedisCluster, send
@@ -22,8 +24,8 @@ READ_MS = 5
 BUCKETS = ["conflicts=siblings", "conflicts=lww", "conflicts=none"]
 
 
-def members(pattern):
-    return " ".join(pattern.replace("#", str(number)) for number in range(40))
+def members(pattern, count=40):
+    return " ".join(pattern.replace("#", str(number)) for number in range(count))
 
 
 # For each family: the command that fills a key, and the commands to run. A, B and C stand for keys. C begins absent.
@@ -47,6 +49,8 @@ FAMILIES = {
         "ZREMRANGEBYSCORE A 10 15, ZUNIONSTORE C 2 A B",
     ),
     "geo": ("GEOADD A " + members("# # m#"), "GEODIST A m1 m30, GEOSEARCH A FROMMEMBER m9 BYRADIUS 400 km ASC"),
+    "large writes": ("ZADD A " + members("# m#", 300), f"ZADD A {members('-# m#', 300)}, ZREM B {members('m#', 280)}"),
+    "replaced collections": ("SADD A " + members("m#"), "KV.GET A, KV.PUT A y, KV.DEL B"),
     "native": ("SET A x", "KV.DEL C, KV.PUT A y, KV.GET A, KV.DEL B"),
 }
 WITH_CONSENSUS = {
@@ -117,6 +121,7 @@ def run_family(cluster, family, read_ms, blocked, nodes=(1, 2, 3, 4)):
 
 
 @pytest.mark.extended
+@pytest.mark.sample(8)
 @pytest.mark.parametrize(("family", "bucket"), CASES)
 def test_cold_commands_block_no_node_and_reply_as_usual(family, bucket):
     cluster, blocked = PagedCluster(bucket), set()
@@ -150,6 +155,36 @@ def test_requests_do_not_block_while_a_replica_is_away(family, bucket):
     empty_caches(cluster, blocked)
     cluster.heal()
     cluster.run_until(lambda: not any(node.storage.hints.by_replica for node in cluster.nodes.values()))
+    assert not blocked, "\n".join(blocked)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("bucket", BUCKETS)
+def test_no_command_of_the_comparison_with_redis_blocks(bucket):
+    cluster, blocked, random = PagedCluster(bucket), set(), Random(1)
+    assert not isinstance(cluster.call(1, f"KV.BUCKET default {bucket}"), Exception)
+    lines = [one for one in (*LINES, *CONDITIONAL, *REDIS_8) if " key" in one.text]
+    for line in {one.text.split()[0]: one for one in reversed(lines)}.values():
+        empty_caches(cluster, blocked)
+        session_of(cluster, random.randint(1, 4)).connection.data_received(command(*line.draw(random)))
+        cluster.world.run(100)
+    assert not blocked, "\n".join(blocked)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("bucket", BUCKETS[:2])
+@pytest.mark.parametrize("write", ["KV.PUT b:k @ OP @", "SADD b:k " + members("#-@")], ids=["value", "set"])
+def test_concurrent_versions_merge_without_blocking(write, bucket):
+    cluster, blocked = PagedCluster(bucket), set()
+    (first, second, _), (fallback,) = cluster.preference_list(b"k")
+    cluster.part(first, fallback)
+    for node in first, second:
+        assert not isinstance(reply := cluster.call(node, write.replace("@", str(node))), Exception), reply
+    empty_caches(cluster, blocked)
+    cluster.heal()
+    for node in cluster.nodes:
+        assert cluster.call(node, "EXISTS b:k; wait 1000; EXISTS b:k") == 1
+        empty_caches(cluster, blocked)
     assert not blocked, "\n".join(blocked)
 
 

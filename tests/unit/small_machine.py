@@ -169,7 +169,7 @@ class DictEngine:
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         return self.reads.scanned(space, self._data.store.scan(space, start, end, reverse))
 
-    def bulk_scan(self, space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def bulk_scan(self, space: Space, start: bytes, end: bytes, caches: bool = False) -> Iterator[tuple[bytes, bytes]]:
         return self.scan(space, start, end)
 
     def pin(self) -> CopiedPin:

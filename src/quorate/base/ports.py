@@ -216,8 +216,8 @@ class Engine(Protocol):
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Yield the pairs with start ≤ key < end as they were when the scan began, in key order or in `reverse`."""
 
-    def bulk_scan(self, space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Like `scan`, for long ranges: it reads far ahead, and does not displace clients' rows from the cache."""
+    def bulk_scan(self, space: Space, start: bytes, end: bytes, caches: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        """Like `scan`, for long ranges: it reads far ahead. Only with `caches` do its rows enter the cache."""
 
     def pin(self) -> Pin:
         """Take a snapshot. Raises `Overloaded` if earlier snapshots hold too much memory."""

@@ -343,7 +343,7 @@ class SimEngine:
             asked, self._pairs([(key, values[key]) for key in (reversed(found) if reverse else found)], block)
         )
 
-    def bulk_scan(self, space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def bulk_scan(self, space: Space, start: bytes, end: bytes, caches: bool = False) -> Iterator[tuple[bytes, bytes]]:
         return self.scan(space, start, end)
 
     def pin(self) -> CopiedPin:

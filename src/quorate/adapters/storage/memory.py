@@ -74,7 +74,7 @@ class MemoryEngine:
         values = self._values[space]
         return self._pairs([(key, values[key]) for key in values.irange(start, end, (True, False), reverse)])
 
-    def bulk_scan(self, space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def bulk_scan(self, space: Space, start: bytes, end: bytes, caches: bool = False) -> Iterator[tuple[bytes, bytes]]:
         return self.scan(space, start, end)
 
     def pin(self) -> CopiedPin:

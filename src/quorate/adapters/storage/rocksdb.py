@@ -152,8 +152,8 @@ class RocksDbEngine:
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         return self._scan(space, start, end, reverse, ReadOptions())
 
-    def bulk_scan(self, space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        return self._scan(space, start, end, False, bulk_reading())
+    def bulk_scan(self, space: Space, start: bytes, end: bytes, caches: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        return self._scan(space, start, end, False, bulk_reading(caches))
 
     def _scan(
         self, space: Space, start: bytes, end: bytes, reverse: bool, options: ReadOptions

@@ -142,11 +142,11 @@ def open_files_max() -> int:
     return allow_open_files(4 * OPEN_TABLES_MAX) // 4
 
 
-def bulk_reading() -> ReadOptions:
+def bulk_reading(caches: bool) -> ReadOptions:
     """Return options for a scan of a long range."""
     options = ReadOptions()
     options.set_readahead_size(_READAHEAD_BYTES)
-    options.fill_cache(False)  # type: ignore[call-arg]  # The binding's stub lacks the argument.
+    options.fill_cache(caches)  # type: ignore[call-arg]  # The binding's stub lacks the argument.
     return options
 
 

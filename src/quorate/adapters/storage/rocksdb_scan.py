@@ -14,6 +14,7 @@ from time import monotonic
 from rocksdict import Rdict, RdictIter, ReadOptions
 
 from quorate.adapters.storage.failures import read_error
+from quorate.adapters.storage.rocksdb_options import bulk_reading
 from quorate.adapters.storage.rocksdb_reads import WAIT_MIN_S
 from quorate.base.errors import StorageError
 from quorate.base.ports import DiskReads
@@ -109,7 +110,7 @@ class RocksDbPin:
 
     def __init__(self, family: Rdict, failed: Callable[[Exception], StorageError], reads: DiskReads) -> None:
         self._reads = reads
-        self._iterator: RdictIter | None = family.iter()
+        self._iterator: RdictIter | None = family.iter(bulk_reading(caches=True))
         self._failed = failed
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:

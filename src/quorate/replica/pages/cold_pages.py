@@ -21,8 +21,8 @@ from quorate.values.pages.missing import PagesMissing
 from quorate.values.pages.page_set import LEAF, PageSet, Rows, page_key
 from quorate.values.pages.tree import find_all
 
-_NAMES_MAX: Final = 1_024
-"""A write's pages are read beforehand for this many of its members."""
+_NAMES_MAX: Final = 256
+"""A write's pages are read beforehand for this many of its members. A larger write runs in steps."""
 
 
 class ColdPages:
@@ -73,11 +73,18 @@ class ColdPages:
             roots = [] if stored is None else roots_in(stored[2])
             cold += self.stored(key, roots)
             for root in roots if names else ():
-                try:
-                    find_all(self._store.of(key, may_wait=True), root, names[:_NAMES_MAX])
-                except PagesMissing as missing:
-                    cold += self.asked(key, missing.ids, False)
+                cold += self.in_tree(self._store.of(key), root, names[:_NAMES_MAX])
         return cold
+
+    def in_tree(self, pages: PageSet, root: bytes, keys: Sequence[bytes]) -> list[Row]:
+        """The next cold rows on the way from `root` to `keys`."""
+        probing = self._store.of(pages.key, may_wait=True)
+        probing.made = pages.made
+        try:
+            find_all(probing, root, keys)
+        except StorageError as error:  # The operation itself reports a failure.
+            return self.asked(pages.key, error.ids, False) if isinstance(error, PagesMissing) else []
+        return []
 
     def _children(self, key: bytes, page: bytes) -> Rows | None:
         with suppress(StorageError):  # The operation itself reports the failure.

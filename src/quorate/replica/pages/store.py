@@ -54,6 +54,7 @@ _YOUNG_ROWS_MAX: Final = 8_192
 _URGENT: Final = 1 << 62
 """A value for `PageStore.written` that makes the collector check the key's pages soon."""
 _WAITS_MAX: Final = 4
+_WARMED_PAGES_MAX: Final = 1_024
 _MERGING: Final = -1
 _MERGED: Final = -2
 """The holder numbers of a running multi-step merge (`_MERGING`), and of the last finished one (`_MERGED`)."""
@@ -315,6 +316,7 @@ class PageStore:
         """Merge `record` with this node's in steps, and keep the result for `synced`. Returns False if that fails."""
         self._merging.add(key)
         try:
+            await self._warm_differences(key, self.own_record(key), record)
             await self._cold_reads.warmed(partial(self.cold_for_merge, key, self.own_record(key), record))
             own = self.own_record(key)
             if own is not None and self._is_long(key, own, record):
@@ -327,6 +329,20 @@ class PageStore:
         if len(self._merges) > PAGE_FETCHES_MAX:
             del self._merges[next(iter(self._merges))]
         return True
+
+    async def _warm_differences(self, key: bytes, own: Record | None, record: Record) -> None:
+        """Warm the pages that only one of the two records has, level by level, up to `_WARMED_PAGES_MAX` on each."""
+        if own is None or not self._cold_reads.is_on:
+            return
+        differing = set(roots_of(own.elements)) ^ set(roots_of(record.elements))
+        while differing:
+            highest = min(differing)[0]
+            level = sorted([page for page in differing if page[0] == highest])
+            differing.difference_update(level)
+            del level[_WARMED_PAGES_MAX:]
+            await self._cold_reads.rows(Space.DATA, [page_key(key, page) for page in level])
+            for parent in level if highest != LEAF else []:
+                differing ^= {row[1] for row in self._rows(key, parent) or []}
 
     async def _merged_in_steps(self, key: bytes, own: Record, record: Record, pause: Callable[[], Wait[None]]) -> Merge:
         pages = self.of(key)

@@ -69,6 +69,10 @@ def precomputing(
     incremental.spans = []
     while chunks is not None and (places := _next_places(chunks, record)):
         changes = tuple([incremental.changes[place] for place in places])
+        if pages.upcoming is not None and record is not None:
+            roots = layout.roots_of(record.elements)
+            pages.upcoming = {root: [change.name for change in changes] for root in roots}
+            yield roots
         try:
             replies, written = order.postponing(partial(_written, pages, record, changes, incremental, rules, fanout))
         except CallerError as error:

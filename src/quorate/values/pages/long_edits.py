@@ -80,7 +80,12 @@ class LongEdit:
                 yield
         keys = heapq.merge(*runs)
         while backlog:
-            self.edit_order({key: backlog.pop(key) for key in islice(keys, 2 * scattered_per_step(self._fanout))})
+            edits = {key: backlog.pop(key) for key in islice(keys, 2 * scattered_per_step(self._fanout))}
+            if self._pages.upcoming is not None and self.top is not None:
+                # Removing the last row of a page joins that page with the next one.
+                self._pages.upcoming[paged_in(self.top).order] = [*edits, *[key + b"\0" for key in edits]]
+                yield
+            self.edit_order(edits)
             if backlog:
                 yield
 

@@ -161,6 +161,8 @@ class PageSet:
         self.is_cold: Callable[[bytes], bool] | None = None
         """If set, a page that must come from a slow disk counts as missing, until it is in `warmed`."""
         self.warmed: set[bytes] | None = None
+        self.upcoming: dict[bytes, list[bytes]] | None = None
+        """If set, work in steps announces here which keys its next step will use in each tree, by root."""
 
     def find(self, page: bytes) -> Rows | None:
         made = self.made.get(page)

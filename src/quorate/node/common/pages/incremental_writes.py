@@ -7,6 +7,7 @@ The write changes many members (`values.collections.long_writes`), or must filte
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from quorate.base.errors import StorageError
@@ -78,12 +79,17 @@ async def _precompute(
 ) -> Failure | None:
     ports, base = node.ports, incremental.base
     base_roots = [] if base is None else roots_of(base.elements)
+    pages.upcoming = {} if node.storage.cold_reads.is_on else None
     for roots in precomputing(pages, base, incremental, rules, ports.options.page_fanout):
         if one is not None and (one.answered or ports.clock.monotonic_ms() > one.ends_ms):
             return _TOO_LATE
         if len(pages.made) > _UNSAVED_PAGES_MAX:
             node.storage.pages.save(pages, _HOLDER, [*roots, *base_roots])
         await pause(ports, 0)
+        while pages.upcoming:
+            await node.storage.cold_reads.warmed(
+                partial(node.storage.cold_pages.in_tree, pages, *pages.upcoming.popitem())
+            )
     pages.incremental = incremental
     return None
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
 
 import msgspec
@@ -16,7 +17,7 @@ from quorate.base.keyspace import (
     split_storage_key,
     storage_key,
 )
-from quorate.base.limits import LISTED_BYTES_MAX, LISTED_RECORDS_MAX
+from quorate.base.limits import LISTED_BYTES_MAX, LISTED_RECORDS_MAX, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.replica import is_current
 from quorate.dynamo.ring.buckets import DEFAULTS
@@ -117,7 +118,7 @@ class Scanner:
         dead: ScannedKey | None = None
         mixed = bucket == ALL_BUCKETS and view.has_bucket_epochs
         engine = self._node.ports.engine
-        scan = partial(live_records, engine, view.bucket_epochs) if mixed else partial(engine.scan, Space.DATA)
+        scan = partial(live_records, engine, view.bucket_epochs) if mixed else partial(self._rows, message.limit)
         crossing = Crossing(self._dead, begin, end, message.reverse, message.horizon_ms)
         time = Slice(engine)
         for stored_key, stored in crossing.records(scan):
@@ -145,6 +146,13 @@ class Scanner:
                 keys.append(found)
                 budget.keys -= found.live
         return ScannedPartition(partition, keys, True, crossing.digest)
+
+    def _rows(self, limit: int, begin: bytes, end: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+        """Read ahead for a long page, or each slice would cost a round trip for only a few keys."""
+        engine = self._node.ports.engine
+        if reverse or limit < SCAN_CHUNK_RECORDS:
+            return engine.scan(Space.DATA, begin, end, reverse)
+        return engine.bulk_scan(Space.DATA, begin, end, caches=True)
 
     def _is_vote(self, key: bytes) -> bool:
         """True if this node's copy of a `conflicts=none` key is durable, and counts towards a Paxos majority."""
