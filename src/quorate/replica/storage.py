@@ -55,7 +55,6 @@ class NodeStorage(Storage):
         engine = ports.engine
         self.cold_pages = ColdPages(self.cold_reads, self.pages, self.records)
         self.saved_trees = SavedTrees(ports, self)
-        self.due_keys = DueKeys(engine, self.commits, view.ring.partitions)
         self.stamps = load_stamps(engine, self.commits)
         self.completions = CompletionStore(ports, self.commits)
         self.lone_spans = LoneSpans(ports, view, self)
@@ -80,7 +79,8 @@ class NodeStorage(Storage):
         self.recent = RecentOperations(ports.clock, self.began_empty, options.clock_skew_max_ms, options.grace_ms)
         self.arrivals = Arrivals()
         self.decoded = DecodedRecords()
-        return NodeValues(self.pages, self.deduplication, self.recent, self.arrivals, self.decoded)
+        self.due_keys = DueKeys(ports.engine, self.commits)
+        return NodeValues(self.pages, self.deduplication, self.recent, self.arrivals, self.decoded, self.due_keys)
 
     def _open_hints(self, ports: Ports) -> HintStore:
         return NodeHintStore(ports, self.commits, self.values, self.deduplication)

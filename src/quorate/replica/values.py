@@ -13,6 +13,7 @@ from quorate.replica.pages.store import PageStore
 from quorate.replica.retries.deduplication import has_list, siblings_in
 from quorate.replica.retries.deduplication_store import DeduplicationStore
 from quorate.replica.retries.recent_operations import RecentOperations
+from quorate.replica.tombstones.due_keys import DueKeys
 from quorate.values.collections.conflicts import conflict_if_paged
 from quorate.values.pages.layout import is_paged, may_be_paged
 from quorate.values.plain.second_round import told
@@ -30,12 +31,14 @@ class NodeValues(Values):
         recent: RecentOperations,
         arrivals: Arrivals,
         decoded: DecodedRecords,
+        due_keys: DueKeys,
     ) -> None:
         self._pages = pages
         self._deduplication = deduplication
         self._recent = recent
         self._arrivals = arrivals
         self._decoded = decoded
+        self._due_keys = due_keys
 
     def decode(self, key: bytes, body: bytes) -> Record:
         return self._decoded.decode(key, body)
@@ -62,6 +65,9 @@ class NodeValues(Values):
         known_before = self._arrivals.known_before(key, theirs) if mine.elements else None
         found = told(flags, theirs, merged, body, last_write_wins, mine, known_before)
         return None if found is None else conflict_if_paged(key, merged, flags, found)
+
+    def note_write(self, key: bytes, body: bytes) -> None:
+        self._due_keys.note_write(key, body)
 
     def may_have_pages(self, body: bytes) -> bool:
         return may_be_paged(body)

@@ -63,8 +63,6 @@ class CommitQueue:
         """A hook that gets the data keys of each batch."""
         self.observe: Callable[[dict[bytes, bytes | None]], None] | None = None
         """A hook that gets the records of each batch before they are stored. It may add to the batch by `put_meta`."""
-        self.note_due: Callable[[dict[bytes, bytes | None]], None] | None = None
-        """Like `observe`, for the list of keys that may need garbage collection."""
         self.data_writes = 0
         """How many data keys were written. While it stays the same, a scan would find nothing new."""
 
@@ -166,8 +164,6 @@ class CommitQueue:
                 self.on_writing(self._queued)
             if self.observe is not None and self._queued:
                 self.observe(self._queued)
-            if self.note_due is not None:
-                self.note_due(self._queued)
             self.data_writes += len(self._queued)
             batch: list[WriteOperation] = [(_DATA, key, stored) for key, stored in self._queued.items()]
             if derived:

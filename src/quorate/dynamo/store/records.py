@@ -152,6 +152,7 @@ class RecordStore:
         digest = digest_of(key, body)
         self._trees.update(key, digest ^ replaced if replaced != NO_PREVIOUS else digest)
         self._cache.put(key, (digest, marker, body))
+        self._values.note_write(key, body)
         self._commits.queue(key, pack(digest, marker, body))
 
     def take_next(self, key: bytes, body: bytes, previous_digest: int) -> bool:

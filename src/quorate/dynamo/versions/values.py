@@ -40,6 +40,9 @@ class Values:
         """
         return None
 
+    def note_write(self, key: bytes, body: bytes) -> None:
+        """Called with each record that joins the commit queue."""
+
     # A replica must have a record's pages before it stores the record.
 
     def may_have_pages(self, body: bytes) -> bool:

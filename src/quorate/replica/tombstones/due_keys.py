@@ -11,12 +11,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.base.keyspace import is_storage_key
 from quorate.base.limits import MIB, SWEEP_CHUNK_RECORDS
 from quorate.base.ports import Engine, Space
 from quorate.replica.tombstones.permanent import is_permanent
 from quorate.storage.commit_queue import CommitQueue, no_waiter
-from quorate.storage.envelope import HEADER_BYTES
 from quorate.storage.scans import first_rows
 
 _KEYS: Final = b"due key "
@@ -33,25 +31,20 @@ def _timer(time_ms: int, key: bytes) -> bytes:
 class DueKeys:
     """Changes join the commit queue's next batch. Methods that read raise `StorageError`."""
 
-    def __init__(self, engine: Engine, commits: CommitQueue, partitions: int) -> None:
+    def __init__(self, engine: Engine, commits: CommitQueue) -> None:
         self._engine = engine
         self._commits = commits
-        self._partitions = partitions
         self._recent: set[bytes] = set()
         """Some keys that are known to be due. Their further writes need no row."""
         self._recent_bytes = 0
         self._first_timer = _TIMERS
         """No timer sorts before this. Scans begin here, because the engine is slow to skip removed rows."""
-        commits.note_due = self._note_writes
 
-    def _note_writes(self, written: dict[bytes, bytes | None]) -> None:
-        for key, stored in written.items():
-            if stored is not None and key not in self._recent and not is_permanent(stored, HEADER_BYTES):
-                self.add(key)
+    def note_write(self, key: bytes, body: bytes) -> None:
+        if not is_permanent(body) and key not in self._recent:
+            self.add(key)
 
     def add(self, key: bytes) -> None:
-        if not is_storage_key(key, self._partitions):
-            return  # The pages of large collections have their own collector.
         if self._recent_bytes >= _RECENT_BYTES_MAX:
             self._recent, self._recent_bytes = set(), 0
         self._recent.add(key)

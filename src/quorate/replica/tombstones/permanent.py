@@ -25,27 +25,32 @@ _UINT_64: Final = 0xCF
 _TEXT_8: Final = 0xD9
 _ARRAY_16: Final = 0xDC
 _RECORD_FIELDS: Final = 3
+_ELEMENT_BYTES_MIN: Final = 23
+"""An element's actor and time alone take 18 bytes."""
+_SIBLING_FIELDS: Final = 10
 _KIND_FIELD: Final = 5
 """The position of `Sibling.kind`, which `expiry_ms` follows."""
 
 
-def is_permanent(encoded: bytes, start: i64) -> bool:
-    """True if the record in `encoded[start:]` has one value, and no TTL, elements or open transaction.
+def is_permanent(body: bytes) -> bool:
+    """True if the encoded record has one value, and no TTL, elements or open transaction.
 
     False proves nothing: it is also the answer for rare encodings.
     """
     try:
-        if encoded[start] != _ARRAY + _RECORD_FIELDS and may_have_pending(encoded[start : start + 1] + encoded[-1:]):
+        at: i64 = _skip(body, 1, 1)
+        if body[at] != _ARRAY + 1 or body[at + 1] != _ARRAY + _SIBLING_FIELDS:
             return False
-        at: i64 = _skip(encoded, start + 1, 1)
-        if encoded[at] != _ARRAY + 1:
+        at = _skip(body, at + 2, _KIND_FIELD)
+        kind: i64 = body[at]
+        at = at + 1 if kind < _MAP else _skip(body, at, 1)
+        if kind == TOMBSTONE or body[at] != 0:
             return False
-        fields: i64 = encoded[at + 1] - _ARRAY
-        at = _skip(encoded, at + 2, _KIND_FIELD)
-        if fields < _KIND_FIELD + 2 or encoded[at] == TOMBSTONE:
-            return False
-        at = _skip(encoded, at, 1)
-        return encoded[at] == 0 and encoded[_skip(encoded, at, fields - _KIND_FIELD - 1)] == _ARRAY
+        is_plain = body[0] == _ARRAY + _RECORD_FIELDS
+        if is_plain and len(body) - at < _ELEMENT_BYTES_MIN:
+            return True
+        elements: i64 = _skip(body, at + 1, _SIBLING_FIELDS - _KIND_FIELD - 2)
+        return body[elements] == _ARRAY and (is_plain or not may_have_pending(body))
     except IndexError:
         return False
 
@@ -56,18 +61,22 @@ def _skip(encoded: bytes, at: i64, count: i64) -> i64:
         first: i64 = encoded[at]
         at += 1
         count -= 1
-        if first < _MAP:
+        if first == _UINT_64:
+            at += 8
+        elif first < _MAP:
             continue
-        if _UINT_8 <= first <= _UINT_64:
-            at += 1 << (first - _UINT_8)
         elif first < _ARRAY:
             count += 2 * (first - _MAP)
         elif first < _TEXT:
             count += first - _ARRAY
         elif first < _NIL:
             at += first - _TEXT
-        elif _BYTES_8 <= first <= _BYTES_32 or first == _TEXT_8:
-            width: i64 = 1 if first == _TEXT_8 else 1 << (first - _BYTES_8)
+        elif first in (_BYTES_8, _TEXT_8):
+            at += 1 + _number(encoded, at, 1)
+        elif _UINT_8 <= first < _UINT_64:
+            at += 1 << (first - _UINT_8)
+        elif _BYTES_8 < first <= _BYTES_32:
+            width: i64 = 1 << (first - _BYTES_8)
             at += width + _number(encoded, at, width)
         elif first == _ARRAY_16:
             count += _number(encoded, at, 2)

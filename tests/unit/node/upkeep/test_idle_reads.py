@@ -75,10 +75,10 @@ def test_only_one_plain_value_without_a_ttl_is_permanent():
             {1 << 48: 300},
         )
         body = encode_record(Record(clock, [value]))
-        assert is_permanent(b"head" + body, 4) == (kind != TOMBSTONE and not expiry_ms)
-        assert not is_permanent(body[:-1], 0)
-        assert not is_permanent(encode_record(Record(clock, [value], (Element(b"h", 1 << 48, 1, 1),))), 0)
-        assert not is_permanent(encode_record(Record(clock, [value, value])), 0)
+        assert is_permanent(body) == (kind != TOMBSTONE and not expiry_ms)
+        assert not is_permanent(body[:20])
+        assert not is_permanent(encode_record(Record(clock, [value], (Element(b"h", 1 << 48, 1, 1 << 56),))))
+        assert not is_permanent(encode_record(Record(clock, [value, value])))
 
 
 def test_a_put_without_a_ttl_writes_no_row():
@@ -98,6 +98,17 @@ def test_a_timer_survives_a_restart_and_goes_with_its_key():
     collect(cluster)
     sweep(cluster)
     assert gone(cluster) and not due_rows(cluster)
+
+
+def test_a_tombstone_that_a_bootstrap_has_copied_is_collected():
+    cluster = SmallCluster(options=OPTIONS, anti_entropy=True)
+    first = deleted(cluster)[0]
+    cluster.wipe(first)
+    cluster.come_back(first)
+    cluster.run_until(lambda: None not in cluster.bodies(b"k"), "the tombstone is copied", 60_000)
+    cluster.wait(hours=GRACE_HOURS + 1)
+    collect(cluster)
+    assert gone(cluster)
 
 
 def test_tombstones_and_ttls_from_an_older_release_are_collected():

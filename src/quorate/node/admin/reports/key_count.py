@@ -172,7 +172,7 @@ class KeyCount(Component):
 
 
 def _lives(body: bytes, bucket: BucketView, now_ms: int) -> bool:
-    if is_permanent(body, 0):
+    if is_permanent(body):
         return True
     record = decode_record(body)
     return lives(resolve_last_write_wins(record) if bucket.last_write_wins else record, now_ms)
