@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.base.errors import StorageError
+from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import TOMBSTONE, Element, Record, Sibling, encode_record
 from quorate.replica.tombstones.permanent import is_permanent
@@ -49,7 +50,7 @@ def filled(keys):
 
 
 def idle_reads(keys):
-    cluster = SmallCluster(options=replace(OPTIONS, sweep_interval_ms=60_000), anti_entropy=True)
+    cluster = SmallCluster(options=NodeOptions(sweep_interval_ms=60_000), anti_entropy=True)
     for number in range(keys):
         cluster.put(1, b"plain%d" % number, b"v")
         cluster.put(1, b"expiring%d" % number, b"v", ttl_ms=HOUR_MS)
@@ -101,7 +102,7 @@ def test_a_timer_survives_a_restart_and_goes_with_its_key():
 
 
 def test_a_tombstone_that_a_bootstrap_has_copied_is_collected():
-    cluster = SmallCluster(options=OPTIONS, anti_entropy=True)
+    cluster = SmallCluster(options=replace(OPTIONS, anti_entropy_interval_ms=1_000), anti_entropy=True)
     first = deleted(cluster)[0]
     cluster.wipe(first)
     cluster.come_back(first)

@@ -18,7 +18,7 @@ from quorate.node.admin.plans.departure import LINGER_MIN_MS, STALLED_MS
 from quorate.node.admin.plans.driver import LEAVER_PATIENCE_MS
 from quorate.node.common.ring.confirmation import ASKED_MAX
 from quorate.node.common.ring.voter_recovery import ASK_INTERVAL_MS
-from quorate.replica.tombstones.messages import HoldsAsk
+from quorate.replica.tombstones.messages import HoldsAsk, HoldsTreesAsk
 from tests.unit.membership_cluster import MembershipCluster
 
 LEAVE = MembershipChange("leave", "n4")
@@ -182,7 +182,7 @@ def test_a_leaver_ends_when_its_successors_have_what_it_holds_or_nobody_takes_it
     held: list[tuple[int, int, PeerMessage]] = []
 
     def holding(sender: int, target: int, message: PeerMessage) -> None:
-        if isinstance(message, HoldsAsk):
+        if isinstance(message, (HoldsAsk, HoldsTreesAsk)):
             held.append((sender, target, message))
         else:
             transmit(sender, target, message)

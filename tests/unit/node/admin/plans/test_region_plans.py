@@ -19,7 +19,7 @@ from quorate.net.messages import PeerMessage
 from quorate.node.admin.service import LINGER_MAX_MS
 from quorate.node.common.parts.messages import FarWrite
 from quorate.node.upkeep.repair.bootstrap import FIRST_AWAITED_MS
-from quorate.replica.tombstones.messages import HoldsAsk
+from quorate.replica.tombstones.messages import HoldsAsk, HoldsTreesAsk
 from tests.property.transition_model import member
 from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.membership_cluster import KEYS, MembershipCluster
@@ -100,7 +100,7 @@ def test_a_region_is_removed_and_leaves_what_it_held(region: list[int]) -> None:
 def test_a_region_that_left_hands_over_its_last_writes_when_others_can_be_reached_again(staged: bool) -> None:
     """`staged`: it served the clients of a third region, which takes a plan of several stages. It is also the first
     region, so that plan copies its writes."""
-    lost = (FarWrite, HoldsAsk, Write)
+    lost = (FarWrite, HoldsAsk, HoldsTreesAsk, Write)
 
     class Slow(MembershipCluster):
         def transmit(self, sender: int, target: int, message: PeerMessage) -> None:

@@ -14,7 +14,7 @@ from quorate.interface.store import Admin, MembershipChange
 from quorate.metadata.paxos.protocol import Accept, Announcement, Prepare
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import run
-from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply
+from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply, HoldsTreesAsk
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.tree_twin import digests_in
 
@@ -72,7 +72,7 @@ def test_sweeps_take_nothing_away_while_a_plan_is_under_way() -> None:
         cluster.until_stage(stage)
         for number in (1, 2, 3):
             ended: list[None] = []
-            run(cluster.nodes[number].sweep.sweep_once(), ended.append)
+            run(cluster.nodes[number].scrub.scrub_once(), ended.append)
             cluster.run_until(lambda ended=ended: bool(ended), "the pass ends", step_ms=1)  # type: ignore[misc]
             if cluster.stage(number) is not None:
                 sweeps += 1
@@ -90,7 +90,7 @@ def test_what_is_left_over_from_one_plan_stays_during_the_next() -> None:
     cluster.stock()
     cluster.wait_to_join(4)
     transmit = cluster.transmit
-    lost: list[type[PeerMessage]] = [HoldsAsk]
+    lost: list[type[PeerMessage]] = [HoldsAsk, HoldsTreesAsk]
 
     def losing(sender: int, target: int, message: PeerMessage) -> None:
         if type(message) not in lost:
@@ -104,11 +104,11 @@ def test_what_is_left_over_from_one_plan_stays_during_the_next() -> None:
     lost.append(TreeRoots)  # No replica can bootstrap.
     cluster.begin(1, MembershipChange("weight", "n4", weight=2))
     cluster.world.run(12_000)  # What was asked before is given up.
-    lost.remove(HoldsAsk)
+    lost[:] = [TreeRoots]
     assert cluster.stage(1) == Stage.READ_OLD
     for number in (1, 2, 3):
         ended: list[None] = []
-        run(cluster.nodes[number].sweep.sweep_once(), ended.append)
+        run(cluster.nodes[number].scrub.scrub_once(), ended.append)
         cluster.run_until(lambda ended=ended: bool(ended), "the pass ends")  # type: ignore[misc]
         assert cluster.held(number) == before[number]
     lost.clear()
