@@ -125,7 +125,8 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
     "--faults",
     callback=_fault_kinds,
     metavar="A,B,…",
-    help="Kinds that may occur, or 'none'. Default: all but 'bad block', 'failover' and 'blackout' (for transactions).",
+    help="Kinds that may occur, or 'none'. Default: all but 'bad block', 'failover', 'reboot two', 'slow host' "
+    "and 'blackout' (for transactions).",
 )
 @click.option("--skip", callback=_fault_names, metavar="F1-F9,M2", help="Single faults that are not to happen.")
 @click.option("--mutant", callback=_mutant, default="", metavar="NAME", help="Plant this bug, which a check must find.")

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from quorate_testing.sim.faults import KINDS
-from quorate_testing.sim.faults.kinds import BLACKOUT
+from quorate_testing.sim.faults.kinds import ALL_KINDS
 from quorate_testing.sim.options import Outcome, SimOptions
 
 LONG_BATCH_RUNS = 100
@@ -102,7 +102,7 @@ def _times(names: Iterable[str], *counts: Mapping[str, int]) -> int:
 
 def injected(faults: Mapping[str, int]) -> int:
     """How many faults have happened: without those that were withheld, and what only tells of one."""
-    return _times((*KINDS, BLACKOUT), faults)
+    return _times(ALL_KINDS, faults)
 
 
 def unreached(states: Iterable[str], runs: int, options: SimOptions) -> list[str]:

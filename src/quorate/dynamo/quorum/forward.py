@@ -59,6 +59,8 @@ class ForwardOperation:
         self.is_target_reported = False
         """True once the failure detector has been told that the target is late."""
         self.may_have_arrived = False
+        self.is_only_attempt = True
+        """True if no earlier target may have served the request."""
         self.why_unknown = ""
         """The message of the last target that reported an unknown outcome; empty if none has."""
         self.id = 0
@@ -120,6 +122,8 @@ class ForwardOperation:
         # Retries after an overload are rationed. Otherwise the load that one replica sheds would overload the others.
         elif self.candidates and (kind == "unavailable" or (kind == "overloaded" and self.parts.load.retries.take())):
             self._next_target()
+        elif kind == "overloaded" and self.is_only_attempt and self.policy.measures_load:
+            self._finish(failure)  # However late the refusal is, nothing was done.
         elif self.may_have_arrived and self.is_put:
             self._give_up()  # An earlier target may have stored the put, so report "unknown" and not this refusal.
         elif not self.is_put and failure.may_pass_within(self._remaining_ms()):
@@ -193,7 +197,7 @@ class ForwardOperation:
     def _next_target(self) -> None:
         ports, remaining_ms = self.parts.ports, max(1, int(self._remaining_ms()))
         while self.candidates:
-            self.target = self.candidates.pop(0)
+            self.target, self.is_only_attempt = self.candidates.pop(0), not self.may_have_arrived
             if ports.transport.send(
                 self.target, self.policy.message(self.id, remaining_ms, self.version, self.request)
             ):
@@ -239,6 +243,9 @@ class ForwardOperation:
         self.reply(result)
 
     def _finish(self, result: Any) -> None:
+        if self.policy.measures_load and not self.patience_ms:
+            load, now_ms = self.parts.load, self.parts.ports.clock.monotonic_ms()
+            load.concurrency.on_done(now_ms - self.started_ms, now_ms, load.in_flight)
         self._close()
         self.reply(result)
 

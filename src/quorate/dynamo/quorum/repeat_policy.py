@@ -29,6 +29,8 @@ class RepeatPolicy:
         self._is_put: Final = is_put
         self.result_kind: object = PutResult if is_put else GetResult
         self.is_repeatable = not is_put
+        self.measures_load = False
+        """True if slow replies lower this node's concurrency limit, because no other replica can relieve the target."""
         self.may_take_over = False
         """True if this node may coordinate the request itself, even though a target may already be coordinating it."""
         self.target_may_wait = False

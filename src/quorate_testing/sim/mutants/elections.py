@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.node.consistent.groups.election import Election
+from quorate.node.consistent.groups.election import SILENT_MS, Election
 from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.votes import RegisterVotes
 from quorate_testing.sim.mutants.groups import CHECKS, SCENARIO
@@ -37,6 +37,11 @@ def unsynced_entries_are_applied(patches: Patches) -> None:
 @mutant("A voter replaces a working leader whose replies are late.", ("A",), unseen_because=ONLY_SLOWER)
 def a_late_reply_causes_a_takeover(patches: Patches) -> None:
     patches.replace(Election, "leader_answers", lambda self: False)
+
+
+@mutant("An overloaded leader gets no more time than an idle one.", ("A",), unseen_because=ONLY_SLOWER)
+def load_is_taken_for_silence(patches: Patches) -> None:
+    patches.replace(Election, "_silence_ms", lambda self: SILENT_MS)
 
 
 @mutant("A voter that keeps stalling takes the lead.", ("A",), unseen_because=ONLY_SLOWER)

@@ -3,7 +3,7 @@
 A late reply does not show that the leader has failed: it may be overloaded, or this node may be the slow one. A new
 leader would help in neither case. So a voter replaces a connected leader only in these cases:
 
-- The leader has sent nothing for `SILENT_MS`, during which this node itself ran without a stall.
+- The leader has sent nothing for `SILENT_MS`, or longer under load, while this node itself ran without a stall.
 - The leader refuses work, or makes no progress while a request waits. A voter that has lost the lead *backs off*
   first, for twice as long each time.
 - The voter is the group's first, and has been healthy for `HAND_BACK_MS`. That keeps the leaders spread evenly.
@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
 from quorate.node.common.context import NodeContext
 from quorate.replica.registers.messages import Accept
 from quorate.replica.registers.tail import Tail, is_same_term
@@ -25,6 +26,8 @@ SILENT_MS: Final = 300.0
 HAND_BACK_MS: Final = 5_000.0
 BACKOFF_MS: Final = 500.0
 BACKOFF_FACTOR_MAX: Final = 16
+BUSY_REQUESTS: Final = 16
+TIMES_USUAL: Final = 4
 CALM_MS: Final = 120_000.0
 """A voter's backoff starts afresh if it has not lost the lead for this long."""
 
@@ -35,6 +38,7 @@ class Election:
     def __init__(self, node: NodeContext, tail: Tail) -> None:
         self._peers = node.peers
         self._ports = node.ports
+        self._load = node.load
         self._tail = tail
         self._prompt_ms = self._deposed_ms = float("-inf")
         """When a leader's message last arrived without delay, and when this voter last lost the lead."""
@@ -48,13 +52,21 @@ class Election:
     def on_accept(self, message: Accept, age_ms: float) -> None:
         """A leader that receives nothing still sends its entries, so sending alone is no progress."""
         now_ms = self._ports.clock.monotonic_ms()
-        if age_ms < SILENT_MS:
+        if age_ms < SILENT_MS or age_ms < self._silence_ms():
             self._prompt_ms = now_ms
         if message.stable != self._stable or message.early_replies or not self._tail.entries:
             self._stable, self._progress_ms = message.stable, now_ms
 
+    def _silence_ms(self) -> float:
+        """How long the leader may be silent. Under load, that grows with the time that its replies take."""
+        if self._load.in_flight < BUSY_REQUESTS:
+            return SILENT_MS
+        detector, leader = self._peers.detector, self._tail.promised.proposer
+        usual_ms = detector.latency_ms(leader) - self._peers.patience_ms((leader,))
+        return min(max(SILENT_MS, TIMES_USUAL * usual_ms), float(PEER_SILENCE_TIMEOUT_MS))
+
     def is_leader_stuck(self) -> bool:
-        patience_ms = SILENT_MS + self._peers.patience_ms(self._tail.voters)
+        patience_ms = self._silence_ms() + self._peers.patience_ms(self._tail.voters)
         return self._ports.clock.monotonic_ms() - self._progress_ms > 2 * patience_ms
 
     def on_deposed(self) -> None:
@@ -75,7 +87,7 @@ class Election:
         # A voter that suspects most of the others is probably the slow one.
         if peers.usable(leader) or 2 * sum([peers.usable(voter) for voter in voters]) <= len(voters):
             heard_ms = max(heard_ms, self._ports.transport.heard_ms(leader))
-        timeout_ms = SILENT_MS if now_ms - self._deposed_ms > CALM_MS else 2 * SILENT_MS
+        timeout_ms = max(self._silence_ms(), 0.0 if now_ms - self._deposed_ms > CALM_MS else 2 * SILENT_MS)
         return now_ms - heard_ms < timeout_ms + peers.patience_ms((leader,)) or self.has_stalled_within(timeout_ms)
 
     def backs_off(self) -> bool:
@@ -88,4 +100,7 @@ class Election:
         tail, wait_ms = self._tail, self._backoff_factor * HAND_BACK_MS
         if self._ports.clock.monotonic_ms() - term_ms <= wait_ms or self.has_stalled_within(wait_ms):
             return False
-        return is_same_term(tail.last, tail.promised) and all(map(self._peers.usable, tail.voters))
+        is_overloaded = self._silence_ms() > SILENT_MS
+        return (
+            not is_overloaded and is_same_term(tail.last, tail.promised) and all(map(self._peers.usable, tail.voters))
+        )

@@ -64,6 +64,7 @@ class GetRepeats(RepeatPolicy):
         super().__init__(False)
         self._challenge = challenge
         self.may_take_over = may_lead
+        self.measures_load = True
 
     def step_after(self, failure: Failure) -> int:
         if failure is UNCONFIRMED_GET:
@@ -93,6 +94,7 @@ class WriteRepeats(RepeatById):
         # A transaction's lock request may wait in the leader's queue. That must not mark the leader as slow, or the
         # unlock would be sent to another replica.
         self.target_may_wait = step is not None and step.action == RESERVE
+        self.measures_load = not self.target_may_wait
 
     def as_repeat(self, request: Any) -> Any:
         delivery = request.delivery

@@ -394,6 +394,7 @@ class Groups:
         elif (
             silent_ms > 2 * SILENT_MS
             and (self._store.is_awaited(tail) or self.known_leader(tail.voters))
+            and group.election.is_leader_stuck()
             and not group.election.backs_off()
         ):
             group.hurry(own)  # The leader does not answer, so take over.

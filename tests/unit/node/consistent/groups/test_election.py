@@ -31,6 +31,23 @@ def test_a_busy_leader_stays():
     assert cluster.client(2).call("INCR", "b:x") == 1
 
 
+def test_an_overloaded_leader_may_pause_for_longer():
+    cluster = GroupCluster()
+    cluster.client(2).call("INCR", "b:x")
+    for _ in range(50):
+        cluster.nodes[2].peers.detector.on_answer(1, 240)
+    cluster.delay_ms[1] = 400
+    assert write_for(cluster, 200, (2,) * 40) + write_for(cluster, 400, ()) == 0
+
+
+def test_a_follower_sheds_load_if_the_leader_is_slow():
+    cluster = GroupCluster()
+    cluster.client(2).call("INCR", "b:x")
+    cluster.delay_ms[1] = 120
+    write_for(cluster, 1_000, (2,) * 60)
+    assert cluster.nodes[2].report()["requests_in_flight_max"] < 120
+
+
 def test_a_node_that_keeps_stalling_loses_the_lead_once():
     cluster, takeovers = GroupCluster(), 0
     for _ in range(15):
@@ -87,6 +104,8 @@ def test_a_stopping_node_hands_over_its_lead_for_good():
 def test_each_scenario_notices_its_bug():
     with caught("a-late-reply-causes-a-takeover"):
         test_a_busy_leader_stays()
+    with caught("load-is-taken-for-silence"):
+        test_an_overloaded_leader_may_pause_for_longer()
     with caught("a-stalling-voter-takes-the-lead"):
         test_the_first_voter_takes_the_lead_back_only_after_its_stalls_have_ended()
     with caught("a-deposed-leader-does-not-back-off"):

@@ -450,7 +450,7 @@ def a_write_during_a_plan_reaches_the_new_replicas():
     cluster.drops = lambda sender, target, message: type(message).__name__ == "TreeRoots"
     key = _moving(cluster)
     assert cluster.client(1).call("SET", b"b:" + key, 1) == b"OK"
-    cluster.kill(1)
+    cluster.isolate(4)
     assert cluster.bodies(key)[3] is not None
 
 
