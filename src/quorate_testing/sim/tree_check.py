@@ -12,8 +12,19 @@ from quorate.base.ports import Space
 from quorate.dynamo.store.merkle import HashTree
 from quorate.node.node import Node
 from quorate.storage.envelope import unpack
+from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.disk import Disk
 from quorate_testing.sim.history import Violation
+
+
+def check_all_trees(cluster: Cluster) -> list[Violation]:
+    """Violations of T on all running nodes, at the end of a run."""
+    return [
+        violation
+        for machine in cluster.machines.values()
+        if machine.node is not None
+        for violation in check_trees(machine.number, machine.node, machine.disk, "in the end")
+    ]
 
 
 def check_trees(number: int, node: Node, disk: Disk, when: str) -> list[Violation]:

@@ -38,6 +38,7 @@ from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.random_streams import Streams
 from quorate_testing.sim.slow_reads import has_slow_reads
 from quorate_testing.sim.trace import Trace
+from quorate_testing.sim.tree_check import check_all_trees
 
 BUCKET: Final = b"b"
 FAULTS: Final = ("kill", "restart", "pause", "partition", "isolate", "one way", "reset", "slow node", "loss")
@@ -100,6 +101,7 @@ class BucketSimulation:
             self._requesting = False
             self._wait(lambda: not self._dropped_records(), "records of a dropped bucket generation stay")
             self._check_single_keys()
+            self._violations += check_all_trees(self.cluster)
         except Stuck as stuck:
             self._violations.append(Violation("heal", str(stuck)))
         except Exception as error:

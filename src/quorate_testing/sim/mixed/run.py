@@ -42,6 +42,7 @@ from quorate_testing.sim.random_streams import SeededRng, Streams
 from quorate_testing.sim.slow_reads import has_slow_reads
 from quorate_testing.sim.swarm import has_bursts
 from quorate_testing.sim.trace import Trace
+from quorate_testing.sim.tree_check import check_all_trees
 
 SECONDS_PER_ROUND: Final = 10
 """Of `SimOptions.seconds`. A round takes as long as it needs."""
@@ -154,6 +155,7 @@ class MixedSimulation:
             for number in range(1, 1 + math.ceil(self.options.seconds / SECONDS_PER_ROUND)):
                 self._round(number)
             self._shop_in_a_partition()
+            self._violations += check_all_trees(self.cluster)
         except Stuck as stuck:
             self._violations.append(Violation("heal", str(stuck)))
         except Exception as error:

@@ -24,6 +24,7 @@ from quorate_testing.sim.trace import Trace
 from quorate_testing.sim.transactions.bursts import Bursts
 from quorate_testing.sim.transactions.deaths import Deaths
 from quorate_testing.sim.transactions.leftovers import leftovers
+from quorate_testing.sim.tree_check import check_all_trees
 from quorate_testing.sim.tuning import Tuning
 
 L = TypeVar("L", bound=Bursts)
@@ -84,6 +85,7 @@ class Phases(ABC, Generic[L]):
             self._disturb()
             self._heal()
             self._judge()
+            self._violations += check_all_trees(self.cluster)
         except Stuck as stuck:
             self._violations.append(Violation("heal", str(stuck)))
         except Exception as error:

@@ -171,6 +171,18 @@ def test_repair_reads_a_few_records_for_each_missed_write(keys):
     assert all(one[Space.DATA] < 40 * 4 for one in reads)
 
 
+def test_repair_of_recent_writes_never_waits_for_a_slow_disk():
+    cluster = filled(300)
+    write(cluster, [1], names(40), counter=2)
+    write(cluster, [2], names(80)[40:], counter=2)
+    write(cluster, [1, 2], names(300, b"later"))
+    for engine in cluster.engines.values():
+        engine.reads.set_latency(5)
+    assert exchange(cluster, 1, 2).complete
+    assert [engine.reads.waited_ms for engine in cluster.engines.values()] == [0, 0]
+    assert held(cluster, 1) == held(cluster, 2)
+
+
 def test_a_difference_that_is_older_than_the_journal_is_found_by_a_scan():
     cluster = filled(10)
     write(cluster, [2], [b"old"])
