@@ -233,7 +233,7 @@ class Node:
         """Mark `member` as connected. Called after the handshake, once both nodes have described their stores."""
         self.peers.on_connected(member)
         self.readiness.on_introduced(member)
-        self.ring_service.on_connected()
+        self.ring_service.on_connected(member)
         self.handoff.wake(member)
         self.anti_entropy.wake(member)
         self.notifications.renew()

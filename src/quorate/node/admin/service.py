@@ -98,9 +98,9 @@ class RingService(Component):
         self.buckets.on_ring()
         self.departure.on_ring()
 
-    def on_connected(self) -> None:
+    def on_connected(self, member: int) -> None:
         """Resume the work that was waiting for a member to connect."""
-        self._recovery.on_connected()
+        self._recovery.on_connected(member)
         self.plan_driver.on_connected()
         self._emptied.look_again()
 

@@ -60,10 +60,10 @@ class VoterRecovery(Component):
             self._task.wake(ASK_INTERVAL_MS)
             self._ask()
 
-    def on_connected(self) -> None:
-        """Repeat the current question, because another member can now be reached."""
-        if self._asking and self._round is not None:
-            self._put(self._round)
+    def on_connected(self, member: int) -> None:
+        """Send the current question to `member`, which can now be reached."""
+        if self._asking and self._round is not None and (question := dict(self._round.questions()).get(member)):
+            self._ports.transport.send(member, question)
 
     def _ask(self) -> float | None:
         chain = self._rings.chain
@@ -86,12 +86,9 @@ class VoterRecovery(Component):
             self._rounds[nonce] = self._round
             if len(self._rounds) > ROUNDS_HEARD_MAX:
                 del self._rounds[next(iter(self._rounds))]
-        self._put(self._round)
-        return self._round
-
-    def _put(self, recovery: RecoveryRound) -> None:
-        for member, question in recovery.questions():
+        for member, question in self._round.questions():
             self._ports.transport.send(member, question)
+        return self._round
 
     def on_question(self, member: int, message: RecoveryQuestion) -> None:
         answer = self._rings.chain.on_recovery_question(message)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any
 
 import pytest
@@ -12,11 +13,13 @@ from quorate.dynamo.quorum.messages import Read, ReadReply, Write, WriteReply
 from quorate.interface.store import Admin, KeysRequest, MembershipChange
 from quorate.metadata.current_ring import WIPED as EMPTY
 from quorate.metadata.paxos.ledger import Memory
+from quorate.metadata.paxos.protocol import RecoveryQuestion
 from quorate.net.messages import Status
 from quorate.node.common.ring.voter_recovery import ASK_INTERVAL_MS, PATIENCE_MS
 from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import KEYS, MembershipCluster
+from tests.unit.small_cluster import SmallCluster
 
 WIPED = 2
 
@@ -180,3 +183,15 @@ def test_it_votes_again_although_answers_take_longer_than_the_time_between_quest
     cluster.run_until(lambda: memory(cluster) is Memory.ABSTAINING, "enough can tell that it has not voted since")
     cluster.come_back(5)
     cluster.run_until(lambda: memory(cluster) is Memory.RECOVERED, "all can")
+
+
+def test_founding_takes_a_constant_number_of_questions_for_each_pair() -> None:
+    questions = Counter()
+
+    class CountingCluster(SmallCluster):
+        def transmit(self, sender, target, message):
+            questions[sender, target] += isinstance(message, RecoveryQuestion)
+            super().transmit(sender, target, message)
+
+    CountingCluster(size=8)
+    assert 1 <= max(questions.values()) <= 2
