@@ -540,6 +540,8 @@ CLOCK_SKEW_MAX_MS: Final = 60_000
 # The ring.
 SLOTS: Final = 16_384
 PARTITIONS_DEFAULT: Final = 1_024
+PARTITIONS_PER_MEMBER_MIN: Final = 8
+"""With fewer partitions for each member, rounding alone makes members' shares differ by over an eighth."""
 MEMBERS_MAX: Final = 1_024
 WORKERS_MAX: Final = 64
 """The most worker processes on one host. They join together, so all must fit into the list of nodes waiting to join."""

@@ -161,8 +161,8 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     """Sync the steps of transactions that use several keys, so that a power failure leaves none of them in part. Turn
     it off only if a majority of a key's replicas cannot lose power together. `durability=fsync` syncs in any case."""
     cache_bytes_max: int = 0
-    """Limit of the caches, in bytes. With several workers, the limit of each. Default: 1/24 of the memory, from 96 to
-    768 MiB."""
+    """Limit of the caches, in bytes. If set, each worker has this much. Default: 1/24 of the memory, from 96 to 768
+    MiB, divided among the workers (at least 24 MiB each)."""
     kv_get_elements: Literal[0, 3, 4] = 0
     """Elements in each row of `KV.GET` for clients that do not identify themselves, 3 or 4. Only old command lines need
     it: see docs/operate/upgrades.md. Default: 4, or 3 after some upgrades."""
@@ -393,7 +393,8 @@ class CacheBytes(NamedTuple):
     blocks: int
 
 
-def cache_bytes(wanted: int, memory: int) -> CacheBytes:
-    """Divide `wanted` bytes among the caches. If `wanted` is 0, derive the total from the machine's `memory`."""
-    total = wanted or min(CACHE_BYTES_DEFAULT_MAX, max(CACHE_BYTES_DEFAULT_MIN, memory // SHARE))
+def cache_bytes(wanted: int, memory: int, workers: int = 1) -> CacheBytes:
+    """Divide `wanted` bytes among a node's caches. If `wanted` is 0, the host's `workers` share a part of `memory`."""
+    host_total = min(CACHE_BYTES_DEFAULT_MAX, max(CACHE_BYTES_DEFAULT_MIN, memory // SHARE))
+    total = wanted or max(CACHE_BYTES_MIN, host_total // workers)
     return CacheBytes(records=total // 3, blocks=total - total // 3)

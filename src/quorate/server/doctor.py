@@ -214,7 +214,7 @@ def check_disk(path: Path) -> Finding:
 def check_memory(cache_bytes_max: int, workers: int) -> Finding:
     """Check that the node, or all its workers, fit into the memory of the machine or its control group."""
     memory = memory_bytes()
-    needed = workers * (sum(cache_bytes(cache_bytes_max, memory)) + NODE_BYTES)
+    needed = workers * (sum(cache_bytes(cache_bytes_max, memory, workers)) + NODE_BYTES)
     text = f"{memory // MIB:,} MiB; the node uses up to {needed // MIB:,} MiB"
     if needed > memory:
         return Finding("memory", "warning", f"{text}. Lower cache_bytes_max or the number of workers")

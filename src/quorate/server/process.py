@@ -67,7 +67,13 @@ from quorate.server.cluster.joining import check_membership, wait_to_be_joined
 from quorate.server.cluster.ring_followers import RingCopy, SecretsInUse, credentials_of
 from quorate.server.cluster.upgrading import upgrade_directory
 from quorate.server.configuration import NodeConfiguration, cache_bytes
-from quorate.server.directory.data_directory import DataDirectory, Retirement, keep_private, refuse_newer
+from quorate.server.directory.data_directory import (
+    DataDirectory,
+    Retirement,
+    keep_private,
+    refuse_newer,
+    workers_on_host,
+)
 from quorate.server.network.certificates import ClientTls, PeerCertificate, peer_tls
 from quorate.server.network.client_ports import BACKLOG, Port, bind, drain, open_port
 from quorate.server.network.logins import make_logins
@@ -177,7 +183,8 @@ class NodeProcess:
             self._peer_certificate = PeerCertificate(configuration)
             self._reloading = Reloading(configuration, self.load)
             self._reloading.apply.append(lambda now: log_as(now, standing.identity.name, self.attached))
-            self._cache_bytes = cache_bytes(configuration.cache_bytes_max, memory_bytes())
+            workers = workers_on_host(directory.path)
+            self._cache_bytes = cache_bytes(configuration.cache_bytes_max, memory_bytes(), workers)
             self._events = EventWriter(standing.identity.name)
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
                 return runner.run(self._run(clients, web))

@@ -10,6 +10,7 @@ import pytest
 from quorate._platform import control_group_limits, memory_bytes
 from quorate.base.limits import MIB
 from quorate.server.configuration import CacheBytes, cache_bytes
+from quorate.server.directory.data_directory import workers_on_host, write_host_file
 
 GIB = 1024 * MIB
 
@@ -28,6 +29,15 @@ def test_the_caches_share_what_suits_the_machine_or_what_they_are_told(
     wanted: int, memory: int, records: int, blocks: int
 ) -> None:
     assert cache_bytes(wanted, memory) == CacheBytes(records, blocks)
+
+
+def test_workers_share_the_default_budget_of_their_host(tmp_path: Path) -> None:
+    assert workers_on_host(tmp_path / "n1") == 1
+    write_host_file(tmp_path, "n1", 16)
+    workers = workers_on_host(tmp_path / "n1.3")
+    assert 16 * sum(cache_bytes(0, 64 * GIB, workers)) == 768 * MIB
+    assert sum(cache_bytes(0, GIB, workers)) == 24 * MIB
+    assert sum(cache_bytes(GIB, 64 * GIB, workers)) == GIB
 
 
 def test_the_memory_is_what_the_control_group_allows_and_never_more_than_the_machine_has(tmp_path: Path) -> None:

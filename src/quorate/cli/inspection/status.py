@@ -29,6 +29,7 @@ from quorate.cli.output.tables import (
     size_text,
 )
 from quorate.interface.reports.documents import hints_document
+from quorate.metadata.plans.risks import balance_warnings
 from quorate.metadata.workers import by_host
 
 PROBLEMS_SHOWN_MAX = 20
@@ -113,6 +114,8 @@ def _print_status(document: dict[str, Any], each: bool) -> None:
     _print_lines([*transfers.get("blocked", []), *problems_of(document)])
     for warning in warnings:
         show_line(warning_text(warning), mark="warning: ")
+    for line in balance_warnings(document["partitions"], len(members)):
+        show_line(line, mark="warning: ")
     reports = {member["name"]: member["report"] for member in members}
     opinions = reports[seen_by].get("peers", {})
     hosts = sorted(hosts_of(members, each), key=lambda host: is_healthy(host[1], opinions))

@@ -11,6 +11,7 @@ from collections import Counter
 import msgspec
 from msgspec.structs import replace
 
+from quorate.base.limits import PARTITIONS_PER_MEMBER_MIN
 from quorate.base.plain_text import shell_word
 from quorate.dynamo.ring.buckets import DEFAULTS, copies_for, majority
 from quorate.dynamo.ring.schemes import Quorum, Scheme
@@ -119,3 +120,13 @@ def _risk(name: bytes, quorum: Quorum, changes: bool, crowd: int, hosts: int, co
         text = "with w=1 an acknowledged write is on one host until it has spread"
         return Risk(bucket, text, f"Run `quorate bucket set {which} w={majority(n)}`.")
     return Risk(bucket, f"{crowd} of {n} copies share a host, and w={w}", ADD_HOST)
+
+
+def balance_warnings(partitions: int, members: int) -> list[str]:
+    """Return a warning if the ring has too few partitions to give its members similar shares."""
+    if members == 1 or partitions >= PARTITIONS_PER_MEMBER_MIN * members:
+        return []
+    return [
+        f"{partitions:,} partitions are too few to balance {members:,} members, which need {PARTITIONS_PER_MEMBER_MIN} "
+        "each. Use fewer nodes or workers, or restore a backup into a new cluster with more --partitions"
+    ]

@@ -275,6 +275,12 @@ def read_host_file(path: Path) -> HostFile | None:
     return read_as(path / WORKERS_FILE, HostFile, "the number of workers", remedy)
 
 
+def workers_on_host(path: Path) -> int:
+    """The number of workers on the host of the node whose data directory is `path`. Raises `StartupError`."""
+    host = read_host_file(path.parent)
+    return 1 if host is None else host.workers
+
+
 def write_host_file(path: Path, name: str, workers: int) -> None:
     """Write workers.json in `path`. Raises `StartupError` if the write fails."""
     with failing_as(StartupError, f"cannot write {path / WORKERS_FILE}"):

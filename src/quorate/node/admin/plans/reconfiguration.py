@@ -37,7 +37,7 @@ from quorate.metadata.plans.plan import (
     plan_weight,
 )
 from quorate.metadata.plans.region_changes import check_kept, check_unnamed, consequences, members_in
-from quorate.metadata.plans.risks import refused_for_good
+from quorate.metadata.plans.risks import balance_warnings, refused_for_good
 from quorate.metadata.plans.succession import forced, plan_with_copies, started, taken_back
 from quorate.metadata.workers import called
 from quorate.net.waits import run
@@ -88,6 +88,8 @@ class Reconfiguration(Component):
         remedied(begun, change.remedy)
         document["blocked"] = obstructs(self._view, self._peers, begun, change) + refusal(begun, survey, change.remedy)
         document["warnings"] += [*self._liveness_warnings(change), *remedy_warnings(change.remedy)]
+        if len(found.after.members) > len(present.ring.members):
+            document["warnings"] += balance_warnings(present.ring.partitions, len(found.after.members))
         return Admin(document)
 
     def commit(self, change: MembershipChange, plan_id: str, reply: Reply) -> None:

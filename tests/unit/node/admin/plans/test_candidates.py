@@ -172,3 +172,10 @@ def test_a_wish_for_somebody_who_is_not_there_says_what_to_do() -> None:
     message = refusal(cluster, MembershipChange("join", "n9"))
     assert "quorate start --name n9" in message and "127.0.0.1:7601" in message
     assert "no member is called 'n9'. Members: n1, n2, n3" in refusal(cluster, MembershipChange("leave", "n9"))
+
+
+@pytest.mark.parametrize(("partitions", "warns"), [(16, True), (32, False)])
+def test_a_join_warns_if_members_would_have_too_few_partitions(partitions: int, warns: bool) -> None:
+    cluster = MembershipCluster(3, partitions=partitions)
+    ask(cluster, candidacy(7))
+    assert ("--partitions" in str(cluster.plan(1, MembershipChange("join", "n7"))["warnings"])) == warns
