@@ -295,3 +295,12 @@ def run_beside_dictionaries(lab: Lab, steps: list[tuple[str, object]]) -> None:
     for space in Space:
         assert contents(engine, space) == sorted(twins[space].items())
         assert all(engine.get(space, key) == value for key, value in twins[space].items())
+
+
+def test_delete_range_removes_only_its_keys_in_its_space(lab: Lab) -> None:
+    engine = lab.open()
+    engine.write([(space, key, b"v") for space in Space for key in (b"a", b"b", b"bb", b"c")])
+    engine.delete_range(Space.META, b"b", b"c")
+    engine.delete_range(Space.META, b"a", b"a")
+    assert [key for key, _ in engine.scan(Space.META, b"", b"z")] == [b"a", b"c"]
+    assert len(list(engine.scan(Space.DATA, b"", b"z"))) == 4

@@ -181,6 +181,9 @@ class DictEngine:
         self._data.store.write(batch)
         self.reads.on_write(batch)
 
+    def delete_range(self, space: Space, start: bytes, end: bytes) -> None:
+        self.write([(space, key, None) for key, _ in self._data.store.scan(space, start, end)])
+
     def sync(self, done: Callable[[StorageError | None], None]) -> None:
         self._witness = Witness.AGREES
         if self.held_syncs is not None:

@@ -400,7 +400,7 @@ CROSS_REGION_BYTES_MAX: Final = 64 * MIB
 
 # Anti-entropy.
 ANTI_ENTROPY_INTERVAL_MS: Final = 10_000
-JOURNAL_BYTES_MAX: Final = 4 * MIB
+JOURNAL_BYTES_MAX: Final = 8 * MIB
 """The size of the journal at which a node saves its hash trees. A start after a crash replays about this much."""
 JOURNAL_SEGMENTS_MAX: Final = 16
 """How many lists of recently changed keys a partition keeps for anti-entropy. A checkpoint adds at most one."""

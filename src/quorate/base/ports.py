@@ -225,6 +225,9 @@ class Engine(Protocol):
     def write(self, batch: Sequence[WriteOperation]) -> None:
         """Apply all operations, or none, in order."""
 
+    def delete_range(self, space: Space, start: bytes, end: bytes) -> None:
+        """Delete the keys with start ≤ key < end, as one write whose cost does not depend on their number."""
+
     def sync(self, done: Callable[[StorageError | None], None]) -> None:
         """Flush all earlier writes to the disk in the background, and then call `done` on the event loop."""
 

@@ -10,15 +10,14 @@ partition whose checkpoint is damaged, missing or made for other schemes is rebu
 from __future__ import annotations
 
 import logging
-from array import array
 from collections.abc import Iterator
-from struct import Struct
+from struct import unpack
 from typing import Final, TypeVar
 
 import msgspec
 from xxhash import xxh3_64_intdigest
 
-from quorate.base.errors import DamagedRecord
+from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.keyspace import prefix_end
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
@@ -31,7 +30,6 @@ log = logging.getLogger(__name__)
 
 HEAD_KEY: Final = PREFIX + b"head"
 _STEP_PARTITIONS: Final = 16
-_STEP_ROWS: Final = 512
 
 Document = TypeVar("Document")
 Shape = tuple[int, int, Scheme, dict[bytes, Scheme]]
@@ -42,14 +40,12 @@ class _Head(msgspec.Struct, frozen=True):
     first_row: int
     unused: list[int]
     """The partitions that need no checkpoint, because they had no record before `first_row`."""
-    first_stored_row: int = 0
-    """The rows from here to `first_row` may be left to delete."""
 
 
 class _Checkpoint(msgspec.Struct, frozen=True, array_like=True):
     next_row: int
     shape_hash: int
-    leaves: dict[Scheme, bytes] | None
+    leaves: dict[Scheme, list[int]] | None
     """The trees that are not empty, or None if the partition must be rebuilt."""
     keys: list[bytes]
     segments: int
@@ -61,9 +57,7 @@ class SavedTrees:
     def __init__(self, ports: Ports, storage: Storage) -> None:
         self._engine = ports.engine
         self._commits, self._trees, self._journal = storage.commits, storage.trees, storage.trees.journal
-        self._leaves = Struct(f"<{self._trees.leaf_count}Q")
         self._unused: list[int] = []
-        self._first_stored_row = 0
         self._task = ports.tasks.add("tree-checkpoints", self._save_in_background)
 
     def start(self) -> None:
@@ -81,15 +75,21 @@ class SavedTrees:
 
     def stop(self) -> None:
         """Save a last checkpoint, so that the next start has nothing to replay."""
-        if self._commits.journal_row is not None and not self._commits.failed:
+        if self._commits.journal_row is None:
+            return
+        try:
             for _ in self._save():
                 self._commits.flush()
+                if self._commits.failed:
+                    return
+        except StorageError as error:
+            log.warning("cannot trim the journal: %s", error)
 
     # --- Loading ---
 
     def _load(self, head: _Head) -> list[int]:
         """Load the checkpoints and replay the journal. Returns the partitions that must be rebuilt."""
-        self._unused, self._first_stored_row = head.unused, head.first_stored_row
+        self._unused = head.unused
         trees, journal, shape_hash = self._trees, self._journal, self._shape_hash()
         next_rows = dict.fromkeys(head.unused, head.first_row)
         for row, stored in self._engine.bulk_scan(Space.META, checkpoint_key(0), checkpoint_key(trees.partitions)):
@@ -101,7 +101,7 @@ class SavedTrees:
             if saved.leaves is not None and saved.shape_hash == shape_hash:
                 next_rows[partition] = saved.next_row
                 for scheme, leaves in saved.leaves.items():
-                    self._plant(scheme, partition, leaves)
+                    trees.forests[scheme].plant(partition, leaves)
         self._replay(head.first_row, next_rows)
         return [partition for partition in range(trees.partitions) if partition not in next_rows]
 
@@ -122,7 +122,7 @@ class SavedTrees:
         missing = [] if engine.report.fresh else self._load_0_11()
         if rows := [row for row, _ in engine.bulk_scan(Space.META, PREFIX, prefix_end(PREFIX))]:
             engine.write([(Space.META, row, None) for row in rows])
-        self._journal.number = self._first_stored_row = 0
+        self._journal.number = 0
         self._unused = partitions if engine.report.fresh else []
         self._write(HEAD_KEY, _Head(0, self._unused))
         if not engine.report.fresh:
@@ -138,12 +138,10 @@ class SavedTrees:
         _, _, count, missing = head
         for row, stored in self._engine.bulk_scan(Space.META, PREFIX, prefix_end(PREFIX)):
             if row != HEAD_KEY and (leaves := opened(stored, row)):
-                self._plant(*divmod(int.from_bytes(row[len(PREFIX) :], "big"), 1 << 16), leaves)
+                scheme, partition = divmod(int.from_bytes(row[len(PREFIX) :], "big"), 1 << 16)
+                self._trees.forests[scheme].plant(partition, unpack(f"<{self._trees.leaf_count}Q", leaves))
                 count -= 1
         return None if count else missing
-
-    def _plant(self, scheme: Scheme, partition: int, leaves: bytes) -> None:
-        self._trees.forests[scheme].plant(partition, array("Q", self._leaves.unpack(leaves)))
 
     def _read(self, row: bytes, kind: type[Document]) -> Document | None:
         return _decode(row, self._engine.get(Space.META, row) or b"", kind)
@@ -164,29 +162,23 @@ class SavedTrees:
         for first in range(0, len(unsaved), _STEP_PARTITIONS):
             self._save_partitions(unsaved[first : first + _STEP_PARTITIONS])
             yield
-        while True:
-            rows = range(self._first_stored_row, first_row)[:_STEP_ROWS]
-            for number in rows:
-                self._commits.put_meta(row_key(number), None)
-            self._first_stored_row += len(rows)
-            self._write(HEAD_KEY, _Head(first_row, self._unused, self._first_stored_row))
-            yield
-            if self._first_stored_row >= first_row:
-                return
+        self._write(HEAD_KEY, _Head(first_row, self._unused))
+        yield
+        self._engine.delete_range(Space.META, row_key(0), row_key(first_row))
 
     def _save_partitions(self, partitions: list[int]) -> None:
         journal, next_row, shape_hash = self._journal, self._end_row(), self._shape_hash()
         inexact = set(self._trees.inexact_partitions())
         for partition in partitions:
-            journal.compact_keys(partition)
-            leaves = None if partition in inexact else self._packed_leaves(partition)
+            journal.store_keys(partition)
+            leaves = None if partition in inexact else self._leaves(partition)
             saved = _Checkpoint(next_row, shape_hash, leaves, journal.keys[partition], journal.segments[partition])
             self._write(checkpoint_key(partition), saved)
             journal.is_unsaved[partition] = False
 
-    def _packed_leaves(self, partition: int) -> dict[Scheme, bytes]:
+    def _leaves(self, partition: int) -> dict[Scheme, list[int]]:
         forests = self._trees.forests.items()
-        return {n: self._leaves.pack(*forest.leaves(partition)) for n, forest in forests if not forest.empty(partition)}
+        return {n: forest.leaves(partition) for n, forest in forests if not forest.empty(partition)}
 
     def _end_row(self) -> int:
         """End the journal's current row, because the trees include queued writes. Returns the next row's number."""

@@ -371,6 +371,9 @@ class SimEngine:
         except StorageError as error:
             raise self._break(error) from error
 
+    def delete_range(self, space: Space, start: bytes, end: bytes) -> None:
+        self.write([(space, key, None) for key in self._disk.keys[space] if start <= key < end])
+
     def sync(self, done: Callable[[StorageError | None], None]) -> None:
         self._check()
 

@@ -86,6 +86,9 @@ class MemoryEngine:
         for space, key, value in batch:
             self._set(space, key, value)
 
+    def delete_range(self, space: Space, start: bytes, end: bytes) -> None:
+        self.write([(space, key, None) for key, _ in self.scan(space, start, end)])
+
     def sync(self, done: Callable[[StorageError | None], None]) -> None:
         if not self._open:
             self._refuse()

@@ -193,6 +193,17 @@ class RocksDbEngine:
                 joined.delete(key, handles[space])
             else:
                 put(key, value, handles[space])
+        self._write(joined)
+
+    def delete_range(self, space: Space, start: bytes, end: bytes) -> None:
+        if self._closed:
+            self._refuse()
+        if start < end:
+            joined = WriteBatch(raw_mode=True)
+            joined.delete_range(start, end, self._handles[space])
+            self._write(joined)
+
+    def _write(self, joined: WriteBatch) -> None:
         try:
             self._commit(joined)
             self._high_water_mark.advance(self._sequence())

@@ -76,7 +76,7 @@ class Journal:
         self._request_checkpoint = request_checkpoint
         self._commits.journal_row = self.take_row
 
-    def add(self, key: bytes, delta: int) -> None:
+    def add(self, key: bytes, delta: object) -> None:
         partition = key[0] << 8 | key[1]
         self.is_unsaved[partition] = True
         if self._request_checkpoint is not None:
@@ -116,15 +116,13 @@ class Journal:
 
     # --- Recently changed keys ---
 
-    def compact_keys(self, partition: int) -> None:
-        """Drop a partition's repeated keys. If many remain, move them to a segment, which replaces the oldest one."""
-        keys = list(dict.fromkeys(self.keys[partition][::-1]))[::-1]
-        segment = _encode(keys)
-        if 4 * len(segment) * len(self.keys) >= self.bytes_max and keys:
+    def store_keys(self, partition: int) -> None:
+        """If a partition has many changed keys, move them to a segment, which replaces its oldest one."""
+        segment = _encode(self.keys[partition])
+        if self.keys[partition] and 8 * len(segment) * len(self.keys) >= self.bytes_max:
             self._commits.put_meta(_segment_key(partition, self.segments[partition]), sealed(segment))
             self.segments[partition] += 1
-            keys = []
-        self.keys[partition] = keys
+            self.keys[partition] = []
 
     def segment_rows(self, partition: int, count: int) -> list[bytes]:
         """The rows of a partition's latest `count` segments, newest first."""

@@ -18,7 +18,7 @@ from binascii import crc32
 from collections.abc import Sequence
 from functools import reduce
 from operator import xor
-from typing import Final
+from typing import Any, Final
 
 LEAVES_TOTAL: Final = 1 << 18
 """The number of leaves in all partitions together. A million records put four into each leaf."""
@@ -61,13 +61,14 @@ class Forest:
     def __init__(self, partitions: int, leaf_count: int) -> None:
         assert leaf_count & (leaf_count - 1) == 0, "a power of two"
         self.leaf_count = leaf_count
-        self._leaves = [0] * (partitions * leaf_count)
+        self._leaves: list[Any] = [0] * (partitions * leaf_count)
         self._nothing = [0] * leaf_count
-        self.roots = [0] * partitions
+        self.roots: list[Any] = [0] * partitions
+        """Sums are typed `Any`, which spares compiled code from converting each 64-bit integer."""
         self._shift = leaf_count.bit_length() - 1
         self._mask = leaf_count - 1
 
-    def update(self, key: bytes, delta: int) -> None:
+    def update(self, key: bytes, delta: Any) -> None:
         """Apply the change of one record, as `HashTree.toggle` does. Every write of a replica calls this."""
         partition = key[0] << 8 | key[1]
         self._leaves[partition << self._shift | _crc32(key) & self._mask] ^= delta
@@ -76,19 +77,19 @@ class Forest:
     def tree(self, partition: int) -> HashTree:
         """A snapshot of a partition's tree, which later writes do not change."""
         tree = HashTree(self.leaf_count)
-        tree.leaves = self.leaves(partition)
+        tree.leaves = array("Q", self.leaves(partition))
         tree.root = self.roots[partition]
         return tree
 
     def leaf(self, partition: int, leaf: int) -> int:
-        return self._leaves[partition << self._shift | leaf]
+        return int(self._leaves[partition << self._shift | leaf])
 
-    def leaves(self, partition: int) -> array[int]:
+    def leaves(self, partition: int) -> list[int]:
         """A copy of the leaves of a partition."""
         start = partition * self.leaf_count
-        return array("Q", self._leaves[start : start + self.leaf_count])
+        return self._leaves[start : start + self.leaf_count]
 
-    def plant(self, partition: int, leaves: array[int]) -> None:
+    def plant(self, partition: int, leaves: Sequence[int]) -> None:
         assert len(leaves) == self.leaf_count, "a forest only ever has the size it was made with"
         start = partition * self.leaf_count
         self._leaves[start : start + self.leaf_count] = leaves
@@ -106,7 +107,7 @@ class Forest:
                 continue
             theirs = other.leaves(partition)
             if not self.empty(partition):
-                theirs = array("Q", map(xor, theirs, self.leaves(partition)))
+                theirs = list(map(xor, theirs, self.leaves(partition)))
             self.plant(partition, theirs)
 
     def empty(self, partition: int) -> bool:

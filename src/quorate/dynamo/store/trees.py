@@ -100,7 +100,7 @@ class Trees:
 
     def root(self, partition: int, n: int) -> int:
         assert self.ready(partition, n), "asked for the root of a tree that is not ready"
-        return self.forests[n].roots[partition]
+        return int(self.forests[n].roots[partition])
 
     def empty(self) -> bool:
         """True if it is certain that this node holds no record."""
@@ -234,7 +234,7 @@ class Trees:
             self.forests[scheme] = found or Forest(self.partitions, self.leaf_count)
         self._default = self.forests[self.default_scheme]
 
-    def update(self, key: bytes, delta: int) -> None:
+    def update(self, key: bytes, delta: Any) -> None:
         """Call this whenever a record changes. `delta` is its old digest XOR its new one, with 0 for an absent or
         damaged record."""
         self.journal.add(key, delta)

@@ -127,7 +127,7 @@ def test_trees_include_the_writes_of_0_11_during_a_rollback(stops_cleanly):
         del engine.data[place]
     put_raw(cluster, 1, b"written by 0.11", encode_record(record_of(b"v")))
     if stops_cleanly:
-        saved = {b"tree:\0\0\0\1\0%c" % one: trees.forests[1].leaves(one).tobytes() for one in range(PARTITIONS)}
+        saved = {b"tree:\0\0\0\1\0%c" % one: trees.tree(one, 1).leaves.tobytes() for one in range(PARTITIONS)}
         saved[b"tree:head"] = msgspec.msgpack.encode([3, [PARTITIONS, trees.leaf_count, 1, {}], PARTITIONS, []])
         engine.write([(Space.META, row, sealed(document, row)) for row, document in saved.items()])
         engine.close()
