@@ -12,7 +12,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.repair.anti_entropy import AntiEntropy
 from quorate.dynamo.repair.exchange import ExchangeFigures
-from quorate.dynamo.repair.messages import FillKeys, LeafKeys, LeafKeysReply, TreeRoots, TreeRootsReply
+from quorate.dynamo.repair.messages import ChosenKeys, FillKeys, LeafKeys, LeafKeysReply, TreeRoots, TreeRootsReply
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling, decode_record, encode_record
 from quorate.net.messages import PeerMessage
@@ -108,7 +108,7 @@ def weight(messages: list[PeerMessage]) -> int:
     return sum(len(encode_messages([message])) for message in messages)
 
 
-MOVED = (Write, WriteReply, LeafKeys, FillKeys, LeafKeysReply)
+MOVED = (Write, WriteReply, LeafKeys, FillKeys, ChosenKeys, LeafKeysReply)
 ROOTS = (TreeRoots, TreeRootsReply)
 
 

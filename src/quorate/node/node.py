@@ -85,6 +85,7 @@ from quorate.node.upkeep.tombstones.missed_collections import MissedCollections
 from quorate.node.upkeep.tombstones.strays import Strays
 from quorate.node.upkeep.tombstones.sweep import Sweep
 from quorate.replica.disk_space import DiskWatch
+from quorate.replica.saved_trees import SavedTrees
 from quorate.replica.storage import NodeStorage
 from quorate.values.crdt.messages import ReadAfterPuts
 from quorate.values.pages.page_set import PageSet
@@ -149,6 +150,7 @@ class Node:
         self.put: Callable[[PutRequest, PutReply], None] = self.coordinator.put
         self.attend = self.coordinator.leases.origin_nodes.attend
         self.change_expiry = self.coordinator.change_expiry
+        self._saved_trees = SavedTrees(self.ports, self.storage)
         self._register_handlers()
 
     def start(self, ready: Callable[[], None]) -> None:
@@ -161,7 +163,7 @@ class Node:
         if not self.storage.began_empty:
             self.peers.on_restarted()
         try:
-            self.storage.saved_trees.start()
+            self._saved_trees.start()
             self.storage.completions.load(self._is_newborn)
             self._save_completeness()
             self.bootstrap.restore()
@@ -191,7 +193,7 @@ class Node:
         self.storage.commits.flush()
         self.incarnations.save()
         if not self.read_only_mode.broken:
-            self.storage.saved_trees.stop()
+            self._saved_trees.stop()
 
     def set_limits(
         self, value_bytes_max: int, clock_skew_max_ms: int, request_timeout_ms: int, transfer_percent: int

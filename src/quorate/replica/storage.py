@@ -7,7 +7,6 @@ from typing import Any
 
 from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.errors import StorageError
-from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.ring.view import BucketView
@@ -33,7 +32,6 @@ from quorate.replica.registers.withheld import Withheld
 from quorate.replica.retries.deduplication import has_list
 from quorate.replica.retries.deduplication_store import DeduplicationStore
 from quorate.replica.retries.recent_operations import RecentOperations
-from quorate.replica.saved_trees import SavedTrees
 from quorate.replica.tombstones.due_keys import DueKeys
 from quorate.replica.tombstones.stamp_store import load_stamps
 from quorate.replica.values import NodeValues
@@ -54,7 +52,6 @@ class NodeStorage(Storage):
         super().__init__(ports, read_only_mode, view, background, on_failure)
         engine = ports.engine
         self.cold_pages = ColdPages(self.cold_reads, self.pages, self.records)
-        self.saved_trees = SavedTrees(ports, self)
         self.stamps = load_stamps(engine, self.commits)
         self.completions = CompletionStore(ports, self.commits)
         self.lone_spans = LoneSpans(ports, view, self)
@@ -99,9 +96,6 @@ class NodeStorage(Storage):
 
     def withholds_records(self) -> bool:
         return self.withheld.may_hold_any()
-
-    def peers_keep_journals(self) -> bool:
-        return self._node_view.level >= LEVEL_0_12
 
     def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:
         return bucket.synced or (bucket.serialised and self.registers.syncs_copy(body))

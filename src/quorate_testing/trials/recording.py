@@ -93,6 +93,7 @@ class RecordingEngine:
         self.reads = engine.reads
         self.pin = engine.pin
         self.get_many = engine.get_many
+        self.delete_range = engine.delete_range  # Nodes use it only in a space that is not recorded.
         self.sync = engine.sync
         self.data_bytes = engine.data_bytes
         self.free_fraction = engine.free_fraction

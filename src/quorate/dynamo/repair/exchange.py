@@ -307,7 +307,7 @@ class Exchange:
 
     async def _differing_keys(self, found: PartitionFigures, leaves: list[int]) -> list[bytes] | None:
         """All keys that differ in `leaves`, in order, or None if only a scan can find them."""
-        if not self._storage.peers_keep_journals():
+        if not self._view.peers_keep_journals():
             return None
         keys: list[bytes] = []
         for first in range(0, len(leaves), EXCHANGE_LEAVES_MAX):

@@ -26,6 +26,7 @@ from quorate.dynamo.repair.leaf_scan import LeafScan
 from quorate.dynamo.repair.messages import (
     ChosenKeys,
     FillKeys,
+    KeyList,
     LeafKeys,
     LeafKeysReply,
     RecentKeys,
@@ -43,7 +44,7 @@ from quorate.net.waits import admission, run
 
 log = logging.getLogger(__name__)
 
-_Question = TreeRoots | TreeSums | LeafKeys | FillKeys | RecentKeys
+_Question = TreeRoots | TreeSums | KeyList | RecentKeys
 
 
 class ExchangeResponder:
@@ -108,7 +109,7 @@ class ExchangeResponder:
             differing = [node for place, node in enumerate(nodes) if mine[place] != _sum_at(sums, place)]
         self._ports.transport.send(member, TreeSumsReply(message.id, status, differing))
 
-    def on_leaf_keys(self, member: int, message: LeafKeys | FillKeys, age_ms: float) -> None:
+    def on_leaf_keys(self, member: int, message: KeyList, age_ms: float) -> None:
         if self._expired(message, age_ms):
             return
         _check_numbers(message.leaves, self._storage.trees.leaf_count)
@@ -129,7 +130,7 @@ class ExchangeResponder:
         else:
             self._ports.transport.send(member, RecentKeysReply(message.id, status, [], []))
 
-    def _refusal_to_read(self, message: LeafKeys | FillKeys | RecentKeys) -> Status:
+    def _refusal_to_read(self, message: KeyList | RecentKeys) -> Status:
         status = self._refusal(message)
         if status == Status.OK and not self._is_replica(message.n, message.partition):
             status = Status.NOT_REPLICA
@@ -157,7 +158,7 @@ class ExchangeResponder:
         digests, remainders = split or ({}, [])
         return RecentKeysReply(message.id, Status.OK, list(digests.items()), remainders)
 
-    async def _compare(self, message: LeafKeys | FillKeys) -> LeafKeysReply:
+    async def _compare(self, message: KeyList) -> LeafKeysReply:
         """Compare this node's records in the range with the peer's list, until the reply is full."""
         comparison = Comparison(message.entries)
         records: list[tuple[bytes, bytes]] = []

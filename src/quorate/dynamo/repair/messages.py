@@ -118,10 +118,18 @@ class FillKeys(PeerRequest, frozen=True, tag=170):
         _check_range(self, checks)
 
 
-class ChosenKeys(LeafKeys, frozen=True, tag=236):
+class ChosenKeys(PeerRequest, frozen=True, tag=236):
     """A `LeafKeys` that compares only `keys`, so the peer need not scan the range."""
 
+    n: Count
+    partition: Partition
+    leaves: Partitions
+    after: Bound
+    upto: Bound
+    entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=EXCHANGE_KEYS_MAX)]
     keys: Annotated[list[StorageKey], Meta(max_length=EXCHANGE_KEYS_MAX)]
+
+    replies = (LeafKeysReply,)
 
     def check(self, checks: Checks) -> None:
         _check_range(self, checks)
@@ -155,7 +163,10 @@ class RecentKeys(PeerRequest, frozen=True, tag=237):
         checks.keys(self.keys)
 
 
-def _check_range(message: LeafKeys | FillKeys, checks: Checks) -> None:
+KeyList = LeafKeys | FillKeys | ChosenKeys
+
+
+def _check_range(message: KeyList, checks: Checks) -> None:
     checks.partitions([message.partition])
     prefix = message.partition.to_bytes(2, "big")
     if any(bound and not bound.startswith(prefix) for bound in (message.after, message.upto)):

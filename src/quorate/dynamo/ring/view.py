@@ -220,6 +220,10 @@ class ClusterView:
         """True if the storage key belongs to a deleted or replaced bucket, which clients can no longer reach."""
         return False
 
+    def peers_keep_journals(self) -> bool:
+        """True if anti-entropy may ask peers for their recent changes."""
+        return False
+
     def discards(self, key: bytes) -> bool:
         """True if the storage key belongs to a deleted bucket whose records must no longer be stored."""
         return False

@@ -76,10 +76,6 @@ class Storage:
         """True if anti-entropy must pause. Only a subclass ever pauses it (`replica.registers.withheld`)."""
         return False
 
-    def peers_keep_journals(self) -> bool:
-        """True if anti-entropy may ask peers for their recent changes."""
-        return False
-
     def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:
         """True if a record from a repair or a transfer counts as stored only after an fsync."""
         return bucket.synced

@@ -14,7 +14,7 @@ from quorate.base.limits import (
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.repair.exchange import SETTLE_MS
-from quorate.dynamo.repair.messages import LeafKeys, LeafKeysReply, TreeSums
+from quorate.dynamo.repair.messages import ChosenKeys, LeafKeys, LeafKeysReply, TreeSums
 from quorate.dynamo.versions.record import Record, Sibling, decode_record
 from quorate.net.messages import PeerMessage
 from quorate.values.versions.algebra import sync
@@ -154,7 +154,7 @@ def test_a_wiped_peer_is_filled() -> None:
     assert figures.sent == 1_500
     assert held(cluster, 1) == held(cluster, 2)
     assert most == EXCHANGE_WRITES_IN_FLIGHT_MAX
-    assert all(len(question.entries) <= EXCHANGE_KEYS_MAX for question in sent(cluster, LeafKeys))
+    assert all(len(question.entries) <= EXCHANGE_KEYS_MAX for question in sent(cluster, LeafKeys, ChosenKeys))
 
 
 def test_answers_that_are_cut_short_are_continued() -> None:

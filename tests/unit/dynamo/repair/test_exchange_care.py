@@ -19,7 +19,15 @@ from quorate.base.limits import (
 )
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Write, WriteReply
-from quorate.dynamo.repair.messages import LeafKeys, LeafKeysReply, TreeRoots, TreeRootsReply, TreeSums, TreeSumsReply
+from quorate.dynamo.repair.messages import (
+    ChosenKeys,
+    LeafKeys,
+    LeafKeysReply,
+    TreeRoots,
+    TreeRootsReply,
+    TreeSums,
+    TreeSumsReply,
+)
 from quorate.dynamo.versions.record import encode_record
 from quorate.net.messages import PeerMessage, Status
 from quorate.storage.envelope import unpack
@@ -301,7 +309,7 @@ def test_a_key_that_was_not_listed_is_not_sent() -> None:
         lambda cluster, reply: msgspec.structs.replace(reply, wanted=sorted(held(cluster, 1)))
     )
     exchange(cluster, 1, 2)
-    listed = [key for question in sent(cluster, LeafKeys) for key, _ in question.entries]
+    listed = [key for question in sent(cluster, LeafKeys, ChosenKeys) for key, _ in question.entries]
     assert [message.key for message in sent(cluster, Write)] == listed
     assert 0 < len(listed) < len(places)
 

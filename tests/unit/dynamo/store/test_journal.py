@@ -189,7 +189,7 @@ def test_a_difference_that_is_older_than_the_journal_is_found_by_a_scan():
     write(cluster, [1, 2], names(3_000, b"later"))
     write(cluster, [2], names(5, b"new"))
     assert exchange(cluster, 1, 2).complete and held(cluster, 1) == held(cluster, 2)
-    assert any(type(message) is LeafKeys for message in sent(cluster, LeafKeys))
+    assert sent(cluster, LeafKeys)
 
 
 def test_repair_sends_no_new_messages_before_the_level_is_raised():
