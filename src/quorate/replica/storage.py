@@ -10,7 +10,6 @@ from quorate.base.errors import StorageError
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.ring.view import BucketView
-from quorate.dynamo.store.hints import HintStore
 from quorate.dynamo.store.new_versions import NewVersions
 from quorate.dynamo.store.records import CommitCallback
 from quorate.dynamo.store.storage import Storage
@@ -79,7 +78,7 @@ class NodeStorage(Storage):
         self.due_keys = DueKeys(ports.engine, self.commits)
         return NodeValues(self.pages, self.deduplication, self.recent, self.arrivals, self.decoded, self.due_keys)
 
-    def _open_hints(self, ports: Ports) -> HintStore:
+    def _open_hints(self, ports: Ports) -> NodeHintStore:
         return NodeHintStore(ports, self.commits, self.values, self.deduplication)
 
     def merge(self, key: bytes, body: bytes, bucket: BucketView, callback: CommitCallback, argument: Any) -> None:

@@ -32,7 +32,7 @@ class ScrubSchedule:
             self.progress = msgspec.msgpack.decode(stored, type=Progress)
         elif node.storage.began_empty:
             self.progress.due_ms = self._next_ms()
-            self._queue()
+        self._queue()
 
     def is_due(self) -> bool:
         left_ms = self.progress.due_ms - self._ports.clock.wall_ms()
