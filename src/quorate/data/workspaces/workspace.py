@@ -21,7 +21,7 @@ from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.workspaces.drafts import Draft, draft_of, put_of, recorded
 from quorate.data.workspaces.element_list import ELEMENTS_MIN, ElementList, edited_names, fits_unpaged
-from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutReply, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
@@ -290,6 +290,9 @@ class Workspace:
 
     def begin_move(self, source: Key, target: Key) -> None:
         """Do nothing: a move needs no preparation here, because a transaction writes both keys together."""
+
+    def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
+        return self._store.attend(request, reply, has_left)
 
     def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
         return self._store.history_bounds(bucket, key)
