@@ -65,21 +65,10 @@ def test_a_planted_bug_is_found(name: str) -> None:
     assert found.seed == first + found.caught_at - 1
 
 
-WITHOUT_A_SCENARIO = {
-    "expired-requests-are-done",
-    "a-repeated-operation-is-done-twice",
-    "a-voter-forgets-at-a-restart",
-    "a-proposer-ignores-earlier-votes",
-    "a-voter-does-not-note-its-vote",
-    "a-voter-without-memory-votes",
-}
-"""Neither seeds nor scenarios catch these. Their `unseen_because` gives the reason."""
-
-
 def test_every_bug_that_is_not_hunted_is_caught_by_a_scenario() -> None:
     sources = [path.read_text() for path in Path(__file__).parents[1].rglob("test_*.py")]
     in_scenarios = {name for source in sources for name in re.findall(r'with caught\("([a-z-]+)"\)', source)}
-    assert mutants().keys() - hunted().keys() - in_scenarios == WITHOUT_A_SCENARIO
+    assert mutants().keys() - hunted().keys() - in_scenarios == set()
 
 
 SET_UPS = {

@@ -206,6 +206,16 @@ def test_a_retried_put_with_an_operation_id_is_one_write() -> None:
     assert cluster.values(1, b"k", r=3) == [b"v"], "two coordinators that knew nothing of each other: shown once"
 
 
+def test_a_retry_after_a_restart_leaves_the_record_unchanged() -> None:
+    cluster = SmallCluster()
+    cluster.put(1, b"k", b"v", operation=7, w=3)
+    before = cluster.bodies(b"k")
+    cluster.kill(1)
+    cluster.come_back(1)
+    assert isinstance(cluster.put(1, b"k", b"v", operation=7, w=3), PutResult)
+    assert cluster.bodies(b"k") == before
+
+
 def test_a_put_with_the_context_of_a_retried_one_replaces_what_every_attempt_wrote() -> None:
     """Whoever repeated a write was once in conflict with himself."""
     cluster = SmallCluster()
@@ -402,8 +412,9 @@ def test_a_listing_by_prefix_and_a_bad_cursor() -> None:
 def test_expired_requests_are_dropped_not_done() -> None:
     cluster = SmallCluster()
     node = cluster.nodes[1]
+    cluster.put(1, b"k", b"v", w=3)
     cluster.sent.clear()
-    node.on_message(2, Write(1, 50, 1, b"\x00\x00\x01bk", b"", 0), 60.0)
+    node.on_message(2, Write(1, 50, 1, b"\x00\x00\x01bk", cluster.bodies(b"k")[0], 0), 60.0)
     node.on_message(2, Read(2, 50, 1, b"\x00\x00\x01bk", True), 60.0)
     cluster.world.run(10)
     assert not cluster.sent
@@ -439,3 +450,15 @@ def test_peers_that_are_told_do_not_lack_one_that_is_only_suspected() -> None:
     events = SimpleNamespace(emit=lambda event, connected: told.append(connected))
     NodeProcess._report_peers(cast(NodeProcess, SimpleNamespace(_events=events)), node)
     assert told == [["n2", "n3"]]
+
+
+@pytest.mark.sources
+def test_running_expired_requests_is_caught() -> None:
+    with caught("expired-requests-are-done"):
+        test_expired_requests_are_dropped_not_done()
+
+
+@pytest.mark.sources
+def test_applying_a_retry_twice_is_caught() -> None:
+    with caught("a-repeated-operation-is-done-twice"):
+        test_a_retry_after_a_restart_leaves_the_record_unchanged()

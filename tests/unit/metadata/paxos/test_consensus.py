@@ -23,6 +23,7 @@ from quorate.metadata.paxos.proposer import (
 )
 from quorate.metadata.paxos.protocol import NO_BALLOT, Ballot, Reason, RingValue
 from quorate.metadata.paxos.recovery import RecoveryRound
+from tests.planted_bugs import caught
 from tests.property.ring_network import SeededRng
 from tests.unit.metadata.paxos.votes import chain, decide, refusal, ring, save, vote
 
@@ -362,3 +363,15 @@ def test_who_asks_upon_an_older_ring_hears_of_a_forced_one_after_the_disk_does()
 
 def test_ballots_are_ordered_by_round_and_then_by_member() -> None:
     assert NO_BALLOT < Ballot(1, 1) < Ballot(1, 2) < Ballot(2, 1)
+
+
+@pytest.mark.sources
+def test_a_proposer_that_ignores_votes_is_caught() -> None:
+    with caught("a-proposer-ignores-earlier-votes"):
+        test_the_highest_vote_among_the_promises_is_proposed()
+
+
+@pytest.mark.sources
+def test_a_voter_that_stores_no_vote_is_caught() -> None:
+    with caught("a-voter-does-not-note-its-vote"):
+        test_a_promise_binds_and_tells_the_vote_that_was_given()

@@ -254,15 +254,18 @@ def test_a_damaged_page_comes_back_from_another_replica(conflicts: Conflicts, is
     client(cluster, 1).call("HSET", "b:k", *fields(range(30)))
     victim = cluster.preference_list(b"k")[0][0]
     cluster.world.run(50)
+    cluster.apply_tails()
     cluster.kill(victim)
     disk, leaf = cluster.engines[victim].data, pages_of(cluster, victim)[-1]
     intact = disk.pop((Space.DATA, leaf))
     assert leaf[-ID_BYTES] == LEAF
-    if is_lost:
-        cluster.engines[victim].lose_power()
+    if is_lost:  # Only a salvaged or exchanged disk lacks single rows. A power failure loses whole batches.
+        cluster.engines[victim].data = dict(disk)
+        disk = cluster.engines[victim].data
     else:
         disk[Space.DATA, leaf] = intact[:-1] + b"?"
     cluster.come_back(victim)
+    cluster.world.run(500)
     assert len(client(cluster, victim).call("HGETALL", "b:k")) == 60
     cluster.run_until(lambda: disk.get((Space.DATA, leaf)) == intact, "the page is back")
 

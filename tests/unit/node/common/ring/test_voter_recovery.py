@@ -13,10 +13,11 @@ from quorate.dynamo.quorum.messages import Read, ReadReply, Write, WriteReply
 from quorate.interface.store import Admin, KeysRequest, MembershipChange
 from quorate.metadata.current_ring import WIPED as EMPTY
 from quorate.metadata.paxos.ledger import Memory
-from quorate.metadata.paxos.protocol import RecoveryQuestion
+from quorate.metadata.paxos.protocol import Ballot, Prepare, Promise, RecoveryQuestion, Refusal
 from quorate.net.messages import Status
 from quorate.node.common.ring.voter_recovery import ASK_INTERVAL_MS, PATIENCE_MS
 from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply
+from tests.planted_bugs import caught
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import SmallCluster
@@ -195,3 +196,28 @@ def test_founding_takes_a_constant_number_of_questions_for_each_pair() -> None:
 
     CountingCluster(size=8)
     assert 1 <= max(questions.values()) <= 2
+
+
+def test_a_promise_outlasts_a_restart() -> None:
+    cluster = stocked()
+    base = cluster.nodes[2].rings.chain.ring.id
+    cluster.nodes[2].on_message(3, Prepare(base, Ballot(9, 3)), 0.0)
+    cluster.run_until(lambda: any(isinstance(message, Promise) for *_, message in cluster.sent), "n2 promises")
+    cluster.kill(2)
+    cluster.join(2)
+    cluster.sent.clear()
+    cluster.nodes[2].on_message(1, Prepare(base, Ballot(8, 1)), 0.0)
+    cluster.world.run(50)
+    assert [message.promised for *_, message in cluster.sent if isinstance(message, Refusal)] == [Ballot(9, 3)]
+
+
+@pytest.mark.sources
+def test_a_voter_that_forgets_its_promise_is_caught() -> None:
+    with caught("a-voter-forgets-at-a-restart"):
+        test_a_promise_outlasts_a_restart()
+
+
+@pytest.mark.sources
+def test_a_wiped_voter_that_votes_is_caught() -> None:
+    with caught("a-voter-without-memory-votes"):
+        test_when_one_stays_out_of_reach_patience_ends_and_it_serves_and_does_not_vote()
