@@ -112,6 +112,9 @@ class Peers:
         """Queue `message`. Returns False if there is no connection, or its buffer is full."""
         return self._ports.transport.send(member, message)
 
+    def host_of(self, member: int) -> str:
+        return self._view.hosts.get(member, "")
+
     def names(self, numbers: list[int]) -> list[str]:
         names = self._view.names
         return [names.get(number, f"#{number}") for number in numbers]

@@ -275,7 +275,7 @@ class PutOperation:
             return False
         peers = self.parts.peers
         member = next_fallback(
-            peers, self.placement, [*self.tally.awaited, *self.tally.failed, *self.hinted, instead_of]
+            peers, self.placement, replica, list(self.hinted), [*self.tally.awaited, *self.tally.failed, instead_of]
         )
         if not member and self.tally.joint is not None and not peers.usable(replica):
             self._act_on(self.tally.lend(replica))

@@ -75,13 +75,16 @@ def _plan(peers: Peers, placement: Placement, strict: bool, own_replica: int, as
         return PutPlan(placement, own_replica, connected, {}, unreachable, unusable, True)
     to_replace = unusable.copy()
     if as_fallback:
-        own_replica = to_replace.pop(0) if to_replace else placement.read_replicas[0]
-    fallbacks = [member for member in placement.fallbacks if member != peers.own_number and peers.usable(member)]
+        # Stand in for the replica on this host, if there is one, so that the host counts once.
+        host = peers.host_of(peers.own_number)
+        beside = [one for one in others if peers.host_of(one) == host] if _spans_hosts(peers, placement) else []
+        own_replica = [*beside, *to_replace, *placement.read_replicas][0]
+        to_replace = [member for member in to_replace if member != own_replica]
     hinted: dict[int, int] = {}
     without_fallback: list[int] = []
     for replica in to_replace:
-        if fallbacks:
-            hinted[fallbacks.pop(0)] = replica
+        if fallback := next_fallback(peers, placement, replica, list(hinted), []):
+            hinted[fallback] = replica
         elif peers.connected(replica):
             direct.append(replica)
         else:
@@ -89,9 +92,24 @@ def _plan(peers: Peers, placement: Placement, strict: bool, own_replica: int, as
     return PutPlan(placement, own_replica, tuple(direct), hinted, without_fallback, unusable, False)
 
 
-def next_fallback(peers: Peers, placement: Placement, taken: list[int]) -> int:
-    """The next usable fallback that is not in `taken`, or 0."""
+def next_fallback(peers: Peers, placement: Placement, replica: int, chosen: list[int], asked: list[int]) -> int:
+    """The next usable fallback for `replica`, or 0. It is none of the put's `chosen` fallbacks, and was not `asked`.
+
+    If the replicas are on different hosts, it shares no host with another copy, so that W copies are on W hosts.
+    """
+    holders = [peers.own_number, *chosen, *[member for member in placement.write_replicas if member != replica]]
+    hosts = [peers.host_of(member) for member in holders] if _spans_hosts(peers, placement) else []
     for member in placement.fallbacks:
-        if member != peers.own_number and member not in taken and peers.usable(member):
+        if (
+            member not in holders
+            and member not in asked
+            and peers.usable(member)
+            and peers.host_of(member) not in hosts
+        ):
             return member
     return 0
+
+
+def _spans_hosts(peers: Peers, placement: Placement) -> bool:
+    """True if there are several replicas, each on a host of its own."""
+    return 1 < len(placement.read_replicas) == len({peers.host_of(member) for member in placement.read_replicas})

@@ -152,6 +152,7 @@ class ClusterView:
         self.ring = ring
         self.version = ring.version
         self.names = {member.number: member.name for member in ring.members}
+        self.hosts = {member.number: member.host for member in ring.members}
         self.is_member = self._self_number in self.names
         self.other_numbers = tuple([number for number in self.names if number != self._self_number])
 

@@ -121,10 +121,18 @@ def test_the_next_fallback_is_usable_and_not_taken_yet() -> None:
     cluster = SmallCluster(size=6)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     node = cluster.nodes[write_replicas[0]]
-    assert next_fallback(node.peers, placement(cluster, write_replicas[0]), []) == fallbacks[0]
-    assert next_fallback(node.peers, placement(cluster, write_replicas[0]), [fallbacks[0]]) == fallbacks[1]
+    assert next_fallback(node.peers, placement(cluster, write_replicas[0]), write_replicas[1], [], []) == fallbacks[0]
+    assert (
+        next_fallback(node.peers, placement(cluster, write_replicas[0]), write_replicas[1], [], [fallbacks[0]])
+        == fallbacks[1]
+    )
     cluster.kill(fallbacks[1])
-    assert next_fallback(node.peers, placement(cluster, write_replicas[0]), [fallbacks[0]]) == fallbacks[2]
-    assert next_fallback(node.peers, placement(cluster, write_replicas[0]), fallbacks) == 0
+    assert (
+        next_fallback(node.peers, placement(cluster, write_replicas[0]), write_replicas[1], [], [fallbacks[0]])
+        == fallbacks[2]
+    )
+    assert next_fallback(node.peers, placement(cluster, write_replicas[0]), write_replicas[1], [], fallbacks) == 0
     own = cluster.nodes[fallbacks[0]]
-    assert next_fallback(own.peers, placement(cluster, fallbacks[0]), []) == fallbacks[2], "no node is a fallback twice"
+    assert next_fallback(own.peers, placement(cluster, fallbacks[0]), write_replicas[1], [], []) == fallbacks[2], (
+        "no node is a fallback twice"
+    )
