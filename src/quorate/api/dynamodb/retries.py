@@ -28,6 +28,9 @@ _ENTRY_BYTES: Final = 500
 _DECODED_FACTOR: Final = 8
 """A decoded reply takes about this many times the memory of its JSON."""
 _WRITES: Final = (
+    ".CreateTable",
+    ".UpdateTable",
+    ".DeleteTable",
     ".PutItem",
     ".UpdateItem",
     ".DeleteItem",
@@ -89,7 +92,8 @@ class Retries:
             entry.reply = reply
             entry.size += _DECODED_FACTOR * len(encode(reply.document))
             self._keep(key, entry)
-        elif reply.error in _TEMPORARY and not attempt.is_retry:
+        # An operation on a table has several steps, so it may be partly done after any error.
+        elif reply.error in _TEMPORARY and not attempt.is_retry and not target.endswith("Table"):
             self._keep(key, entry)
         while entry.waiting:
             entry.waiting.pop()(reply)

@@ -17,9 +17,20 @@ from quorate.data.tables.errors import TableError, invalid, invalid_parameter, n
 from quorate.data.tables.table import Table
 
 _LISTED_MAX: Final = 100
+_REQUESTS_KEPT: Final = 16
 _ENDPOINT_MINUTES: Final = 1_440
 _QUOTAS: Final = {"Account": 80_000, "Table": 40_000}
 """DynamoDB's default quotas in capacity units, which DescribeLimits reports."""
+
+
+def _is_retry(call: Call) -> bool:
+    return call.attempt is not None and call.attempt.is_retry
+
+
+def _with_request(call: Call, table: Table) -> Table:
+    if call.attempt is None:
+        return table
+    return replace(table, requests=(*table.requests, call.attempt.request_id)[-_REQUESTS_KEPT:])
 
 
 async def create_table(call: Call, request: Document) -> Document:
@@ -27,7 +38,7 @@ async def create_table(call: Call, request: Document) -> Document:
     now_ms = call.session.now_ms()
     origin = f"{request['TableName']} {call.catalog.node.self_number()} {now_ms} {call.session.database.random()}"
     table = definitions.new_table(request, str(uuid.UUID(bytes=xxh3_128_digest(origin.encode()), version=4)), now_ms)
-    await call.catalog.create(call.session, table)
+    table = await call.catalog.create(call.session, _with_request(call, table), _is_retry(call))
     return {"TableDescription": describe(call, table, "CREATING")}
 
 
@@ -58,7 +69,9 @@ async def update_table(call: Call, request: Document) -> Document:
                 f"Attempt to change a resource which is still in use: Table is being deleted: {table.name}",
             )
         before[:] = [table]
-        return definitions.changed_table(table, request, call.session.now_ms())
+        if call.attempt is not None and call.attempt.is_retry and call.attempt.request_id in table.requests:
+            return table
+        return _with_request(call, definitions.changed_table(table, request, call.session.now_ms()))
 
     table = await call.catalog.change(call.session, request["TableName"], change)
     if request.get("StreamSpecification", {}).get("StreamEnabled"):
@@ -77,7 +90,13 @@ async def update_table(call: Call, request: Document) -> Document:
 
 
 async def delete_table(call: Call, request: Document) -> Document:
-    return {"TableDescription": describe(call, await call.catalog.delete(call.session, request["TableName"]))}
+    try:
+        return {"TableDescription": describe(call, await call.catalog.delete(call.session, request["TableName"]))}
+    except TableError as error:
+        if error.kind != "ResourceNotFoundException" or not _is_retry(call):
+            raise
+    # An earlier attempt may have deleted the table, and its description with it.
+    return {"TableDescription": {"TableName": request["TableName"], "TableStatus": "DELETING"}}
 
 
 async def list_tables(call: Call, request: Document) -> Document:

@@ -140,19 +140,24 @@ class Catalog:
         tables += filter(None, await for_each(session, [one for one in buckets if b"~" in one], read))
         return sorted([table for table in tables if table.name > after], key=lambda table: table.name)[:count]
 
-    async def create(self, session: Session, table: Table) -> None:
+    async def create(self, session: Session, table: Table, is_retry: bool = False) -> Table:
+        """Create `table`. A retry returns the table that an earlier attempt of its request has created."""
         require(session.account, Need.WRITE, table.bucket)
         await self.prepare_bucket(session, TOKEN_BUCKET)
         await self.prepare_bucket(session, table.bucket, self._should_pin(table))
         await self._confirm_ring()
 
-        async def body(inside: Session) -> None:
-            if await self.read(inside, table.bucket) is not None:
+        async def body(inside: Session) -> Table:
+            if (found := await self.read(inside, table.bucket)) is not None:
+                if is_retry and not found.deleting and set(table.requests) & set(found.requests):
+                    return found
                 raise TableError("ResourceInUseException", f"Table already exists: {table.name}")
             await store(inside, (table.bucket, DESCRIPTION_KEY), table)
+            return table
 
-        await transact(session, [(table.bucket, DESCRIPTION_KEY)], body)
-        await indexes.declare(self.node, table.bucket, table)
+        created = await transact(session, [(table.bucket, DESCRIPTION_KEY)], body)
+        await indexes.declare(self.node, table.bucket, created)
+        return created
 
     def _should_pin(self, table: Table) -> bool:
         """True if a new table should get `placement=together`, so that each item has the replicas of its stream.

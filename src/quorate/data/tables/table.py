@@ -109,6 +109,8 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
     counts: dict[str, tuple[int, int]] = {}
     """(items, bytes) at `counted_ms`, for each index by name, and for the table under ""."""
     counted_ms: int = 0
+    requests: tuple[str, ...] = ()
+    """The ids of the latest requests that created or updated the table, to recognise their retries."""
 
     @cached_property
     def bucket(self) -> bytes:

@@ -193,3 +193,32 @@ def test_a_retried_transaction_without_a_token_counts_once() -> None:
         cluster.until(lambda: replies)  # noqa: B023
         assert replies[0].status == 200
     assert client.count() == 2
+
+
+@pytest.mark.extended
+def test_table_operations_succeed_when_repeated_at_another_node(cluster: TableCluster) -> None:
+    def status(operation, request, node, invocation, number):
+        target, (database, catalog) = f"DynamoDB_20120810.{operation}", cluster.parts(node)
+        headers = {"X-Amz-Target": target, "amz-sdk-invocation-id": invocation, "amz-sdk-request": f"attempt={number}"}
+        body, replies = json.dumps({"TableName": TABLE, **request}).encode(), []
+
+        def run(attempt):
+            return service.respond(Call(Session(database), catalog, attempt=attempt), target, body)
+
+        steps.run(Retries().once("", headers, body, run), replies.append)
+        cluster.until(lambda: replies)
+        return replies[0].status
+
+    definition = {
+        "BillingMode": "PAY_PER_REQUEST",
+        "KeySchema": [{"AttributeName": "pk", "KeyType": "HASH"}],
+        "AttributeDefinitions": [{"AttributeName": "pk", "AttributeType": "S"}],
+    }
+    stream = {"StreamSpecification": {"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"}}
+    for operation, request, number in [
+        ("CreateTable", definition, 2),
+        ("UpdateTable", stream, 2),
+        ("DeleteTable", {}, 1),
+    ]:
+        attempts = [(1, "x", 1), (2, "x", 2), (3, "another request", number)]
+        assert [status(operation, request, *attempt) for attempt in attempts] == [200, 200, 400], operation
