@@ -4,9 +4,10 @@ Start: lock the data directory, determine the identity (a joining node waits for
 write anything: open the store, build the node, serve, and emit "ready". A refused start prints one line with the cause
 and the next step, exits with code 1, and leaves nothing half created.
 
-Stop (SIGTERM, SIGINT, or the end of stdin with `--attached`): stop accepting clients, finish requests in flight for at
-most `DRAIN_MS`, finish those that peers have forwarded, cancel all timers, and close the store cleanly. A second signal
-ends the process immediately, which the store survives like any crash.
+Stop (SIGTERM, SIGINT, or the end of stdin with `--attached`): turn unready, end blocking pops, and hand over the leads.
+Then stop accepting clients, finish requests in flight for at most `DRAIN_MS`, finish those that peers have forwarded,
+cancel all timers, and close the store cleanly. A second signal ends the process immediately, which the store survives
+like any crash.
 
 A node that is no longer a member stops automatically. If it has handed over all its data, its directory is retired, and
 the exit code is 0. If it was removed, or another process runs as the same node, the exit code is 1.
@@ -75,7 +76,7 @@ from quorate.server.directory.data_directory import (
     workers_on_host,
 )
 from quorate.server.network.certificates import ClientTls, PeerCertificate, peer_tls
-from quorate.server.network.client_ports import BACKLOG, Port, bind, drain, open_port
+from quorate.server.network.client_ports import BACKLOG, Port, bind, drain, open_port, wind_down
 from quorate.server.network.logins import make_logins
 from quorate.server.runtime.compactor import Compactor, follow_backlog
 from quorate.server.runtime.output import EventWriter, log_as
@@ -554,6 +555,8 @@ class NodeProcess:
 
 
 async def _close(ports: tuple[Port, Port], resp: RespServer, http: HttpServer, node: Node) -> None:
+    node.readiness.is_stopping = True
+    await wind_down(resp, node.groups.hand_over)
     for port in ports:
         port.close()
     await asyncio.gather(drain(resp), drain(http))

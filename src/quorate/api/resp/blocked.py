@@ -142,6 +142,7 @@ class BlockedClient:
             return
         # Pop only if this reply is next, or the element could wait in memory behind a blocked command.
         ready = next(iter(connection.blocked)) is self._call.pending and not connection.writing_paused
+        ready = ready and not self._server.is_stopping
         if (self._waited or not ready) and not self._may_take():
             self._finish(self._refusal)
         elif self._timed_out:

@@ -117,6 +117,7 @@ class RespListener:
         self.scan_cursors = ScanCursors(store, limits.SCAN_CURSORS_MAX)
         self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
         self.scripts, self.libraries = Scripts(), Libraries(store, self.database)
+        self.is_stopping = False  # Blocking commands then pop nothing, and other commands still run.
         self.pops_in_flight = 0  # Pops whose elements are neither delivered nor requeued yet.
         self.connections: dict[int, Client] = {}  # By client id, oldest first.
         self._strangers: dict[int, Client] = {}  # The connections that are evicted first.

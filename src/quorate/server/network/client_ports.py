@@ -33,6 +33,8 @@ REFUSALS: Final = {
 DRAIN_MS: Final = 2_000
 POPS_DRAIN_MS: Final = 20_000
 """How long a stopping node waits for in-doubt pops and transactions. The files in `deploy/` allow 30 s for a stop."""
+_RECORDING_S: Final = 0.5
+"""How long a stopping node serves after its last blocking pop, so that workers can record their jobs."""
 _LOOK_AGAIN_S: Final = 0.02
 _LAST_BYTES_S: Final = 0.1
 """A final wait for TLS connections, because the event loop does not report when their last 64 KiB are sent."""
@@ -107,6 +109,22 @@ def _words(error: OSError, port: int) -> str:
     if error.errno in (errno.EACCES, errno.EPERM):
         return f"port {port} needs privileges that this user has not; use one above 1023"
     return (error.strerror or str(error)).lower()
+
+
+async def wind_down(server: RespServer, hand_over: Callable[[], bool]) -> None:
+    """End blocking pops and hand over this node's leads, while other commands still run.
+
+    A worker may pop a job on one connection and record it on another, so all connections must outlast the last pop.
+    """
+    server.is_stopping = True
+    now_s = asyncio.get_running_loop().time
+    until_s = now_s() + DRAIN_MS / 1000
+    while now_s() < until_s:
+        if hand_over() and not server.pops_in_flight:
+            break
+        await asyncio.sleep(_LOOK_AGAIN_S)
+    if server.connections:
+        await asyncio.sleep(_RECORDING_S)
 
 
 async def drain(server: RespServer | HttpServer) -> None:

@@ -18,15 +18,20 @@ from quorate.dynamo.gossip.gossip import MemberFacts
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
+from quorate.node.consistent.groups.loads import Loads
 
 PATIENCE_MS: Final = 5_000.0
 """How long after its start, or its first link, a node waits for members that may have hints for it."""
 
 
 class Readiness(Component):
-    def __init__(self, node: NodeContext, facts_of: Callable[[int], MemberFacts | None]) -> None:
+    def __init__(self, node: NodeContext, facts_of: Callable[[int], MemberFacts | None], loads: Loads) -> None:
         super().__init__(node)
         self._facts_of = facts_of
+        self._loads = loads
+        self._was_ready = False
+        """Stays true, so that a new bucket or another node's failure does not make this node unready."""
+        self.is_stopping = False
         self._awaited = dict.fromkeys(node.view.other_numbers, True)
         """Members that have not connected since this node has started, or was cut off."""
         self._began_ms = node.ports.clock.monotonic_ms()
@@ -41,6 +46,8 @@ class Readiness(Component):
 
     def lacking(self) -> str:
         """The reason why clients should use another node; empty if this one is ready."""
+        if self.is_stopping:
+            return "this node is stopping"
         if self._read_only_mode.broken:
             return f"this node is in read-only mode: {self._read_only_mode.broken}"
         if not self._view.serves:
@@ -54,8 +61,17 @@ class Readiness(Component):
         if self._awaited and self._ports.clock.monotonic_ms() - self._began_ms < PATIENCE_MS:
             awaited = self._names(self._awaited)
             return f"this node has just connected, and waits a moment for {awaited}, which may have writes for it"
-        if not self._bootstrap.lacks_writes() or not self._may_step_aside():
-            return ""
+        missed = self._missed_writes() if self._may_step_aside() else ""
+        self._was_ready = self._was_ready or not missed
+        return missed
+
+    def _missed_writes(self) -> str:
+        if not self._bootstrap.lacks_writes():
+            # Groups leave no hints, so only a comparison finds their missed writes.
+            if self._was_ready or not self._loads.is_catching_up():
+                return ""
+            self._loads.compare_soon()
+            return "this node is fetching the `conflicts=none` writes that it has missed"
         if self._bootstrap.partitions:
             return f"{len(self._bootstrap.partitions)} partitions are being filled from the other replicas"
         return f"{self._names(self._bootstrap.owing)} still delivers writes that this node has missed"

@@ -17,6 +17,7 @@ from typing import Final
 from quorate.base.errors import PeerError, StorageError
 from quorate.dynamo.gossip.answers import Answers, answers_until
 from quorate.dynamo.quorum.replica import is_current
+from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.net.messages import Status
 from quorate.net.waits import concurrently, run
 from quorate.node.common.context import NodeContext
@@ -38,6 +39,7 @@ class Loads:
         self._compared: dict[tuple[int, int], set[int]] = {}
         """(scheme, partition) → the other voters whose records this node has fetched."""
         self._complete: set[tuple[int, int]] = set()
+        self._once_complete: set[tuple[int, int]] = set()
         self.emptied: dict[int, bool] = {}
         """True for the peers that have lost their disks. A comparison with them proves nothing."""
         self._woken_ms = -_COMPARE_INTERVAL_MS
@@ -58,9 +60,27 @@ class Loads:
             peers.add(peer)
             if len(peers) >= len(voters) // 2:
                 self._complete.add((scheme, partition))
+                self._once_complete.add((scheme, partition))
 
     def is_complete(self, key: bytes, scheme: int) -> bool:
         return (scheme, key[0] << 8 | key[1]) in self._complete and not self._registers.abstains(key)
+
+    def is_catching_up(self) -> bool:
+        """True if a partition was not compared since the node started, although enough of its voters are connected."""
+        view, connected = self._node.view, self._node.peers.connected
+        for scheme in {one.scheme for one in (view.bucket(DEFAULTS), *view.named().values()) if one.serialised}:
+            for partition, placement in enumerate(view.placements_of(scheme)):
+                if placement.coordinates and (scheme, partition) not in self._once_complete:
+                    sources = sum(connected(one) and not self.emptied.get(one) for one in placement.other_read_replicas)
+                    if 0 < len(placement.read_replicas) // 2 <= sources:
+                        return True
+        return False
+
+    def compare_soon(self) -> None:
+        now_ms = self._node.ports.clock.monotonic_ms()
+        if now_ms - self._woken_ms >= _COMPARE_INTERVAL_MS:
+            self._woken_ms = now_ms
+            self._node.bootstrap.wake()
 
     def is_loaded(self, key: bytes) -> bool:
         return key in self._loaded
@@ -72,11 +92,9 @@ class Loads:
             missing = await concurrently(self._load(key, timeout_ms) for key in keys)
             return sorted({member for members in missing for member in members})
 
-        node, now_ms = self._node, self._node.ports.clock.monotonic_ms()
-        is_incomplete = not self.is_complete(keys[0], node.view.bucket_of(keys[0]).scheme)
-        if is_incomplete and now_ms - self._woken_ms >= _COMPARE_INTERVAL_MS:
-            self._woken_ms = now_ms
-            node.bootstrap.wake()
+        node = self._node
+        if not self.is_complete(keys[0], node.view.bucket_of(keys[0]).scheme):
+            self.compare_soon()
         node.ports.count("group_loads", len(keys))
         run(load_all(), then)
 

@@ -6,6 +6,7 @@ import pytest
 
 from quorate.base.read_only import Cause
 from quorate.dynamo.requests import PutResult
+from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.admin.reports.readiness import PATIENCE_MS
 from tests.unit.bootstrap_cluster import KEYS, come_back_empty, filled, stocked, until_filled
 from tests.unit.small_cluster import SmallCluster
@@ -132,3 +133,20 @@ def test_a_node_that_may_be_an_old_copy_waits_to_be_confirmed() -> None:
     cluster.wipe(1)
     cluster.boot(1)
     assert cluster.nodes[1].lacking() == cluster.nodes[1].rings.why_not_serving
+
+
+def test_a_restarted_node_compares_its_consistent_keys_before_it_is_ready() -> None:
+    cluster = SmallCluster(anti_entropy=True, defaults=BucketProperties(conflicts="none", strict=True))
+    settle(cluster)
+    cluster.kill(3)
+    assert isinstance(cluster.put(1, KEYS[0], b"v"), PutResult)
+    settle(cluster)
+    cluster.join(3)
+    seen = []
+    while reason := cluster.nodes[3].lacking():
+        seen.append(reason)
+        cluster.world.run(1)
+        assert len(seen) < 10_000
+    assert "conflicts=none" in seen[-1]
+    cluster.kill(1)
+    assert 3 in ready(cluster)
