@@ -67,8 +67,8 @@ class Readiness(Component):
 
     def _missed_writes(self) -> str:
         if not self._bootstrap.lacks_writes():
-            # Groups leave no hints, so only a comparison finds their missed writes.
-            if self._was_ready or not self._loads.is_catching_up():
+            # Groups leave no hints, so only a comparison finds their missed writes. A full disk cannot store them.
+            if self._was_ready or self._read_only_mode.no_growth or not self._loads.is_catching_up():
                 return ""
             self._loads.compare_soon()
             return "this node is fetching the `conflicts=none` writes that it has missed"
