@@ -134,6 +134,9 @@ class NoListeners:
     def listen(self, interest: int, reply: Callable[[], None]) -> None:
         reply()
 
+    def ask(self, question: list[bytes], reply: Callable[[list[bytes]], None], member: int = 0) -> None:
+        reply([])
+
     def doubt(self) -> None:
         pass
 

@@ -24,10 +24,10 @@ from quorate.dynamo.versions.record import Context
 from quorate.metadata.contents import ClusterMetadata, to_value
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.placement.create import create_ring
+from quorate.metadata.placement.leaders import in_leader_order
 from quorate.metadata.plans.succession import hosts_of
 from quorate.metadata.secrets import ClusterSecret
 from quorate.net.messages import PeerMessage
-from quorate.node.consistent.groups.service import in_leader_order
 from quorate.node.messages import CODEC
 from quorate.node.node import Node
 from quorate.storage.envelope import unpack

@@ -6,6 +6,9 @@ import msgspec
 
 from quorate.base.ranges import Text
 
+SENTINEL_NAME = "mymaster"
+"""The default of the setting `sentinel_name`."""
+
 
 class RedisSettings(msgspec.Struct, frozen=True):
     """The settings of the Redis front ends that are the same on all nodes. They are stored with the ring."""

@@ -37,6 +37,7 @@ from quorate.base.limits import (
 )
 from quorate.base.saved_text import saved_text
 from quorate.dynamo.ring.buckets import Conflicts
+from quorate.metadata.redis_settings import SENTINEL_NAME
 from quorate.server.addresses import is_loopback, is_wildcard, parse_address
 from quorate.server.directory.json_files import reason
 
@@ -146,6 +147,8 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     as_redis: bool = False
     """Look like one Redis server instead of a Redis Cluster. A new cluster keeps this for all its nodes, and its
     buckets default to `conflicts=none` and `placement=together`."""
+    sentinel_name: str = SENTINEL_NAME
+    """The master's name for Redis Sentinel clients, the same on all nodes."""
     value_bytes_max: int = VALUE_BYTES_MAX_DEFAULT
     """Largest value that the node accepts, in bytes."""
     clock_skew_max_ms: int = CLOCK_SKEW_MAX_MS
@@ -262,6 +265,11 @@ def check_partitions(partitions: int) -> None:
         raise StartupError(f"partitions must be a power of two from 1 to {SLOTS}; got {partitions}")
 
 
+def _check_sentinel_name(name: str) -> None:
+    if name.split() != [name]:
+        raise StartupError(f"sentinel_name must be one word, such as {SENTINEL_NAME}")
+
+
 def check_as_redis(as_redis: bool, conflicts: str) -> None:
     if as_redis and conflicts not in ("", "none"):
         raise StartupError(f"--as-redis sets conflicts=none; remove --conflicts {conflicts}")
@@ -338,6 +346,7 @@ def check_configuration(configuration: NodeConfiguration) -> None:
         check_grace(configuration.grace_s)
     decode_secret(configuration.secret)
     check_as_redis(configuration.as_redis, configuration.conflicts)
+    _check_sentinel_name(configuration.sentinel_name)
     files = (configuration.peer_certificate, configuration.peer_key, configuration.peer_authority)
     if any(files) and not all(files):
         raise StartupError("peer_certificate, peer_key and peer_authority belong together: set all of them, or none")

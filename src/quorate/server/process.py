@@ -322,6 +322,7 @@ class NodeProcess:
             )
             node.storage.registers.syncs_transactions = configuration.sync_transactions
             resp.set_value_bytes_max(configuration.value_bytes_max)
+            resp.sentinel.name = configuration.sentinel_name
             http.value_bytes_max = configuration.value_bytes_max
             http.guard.set_names(configuration.http_hosts)
 
@@ -395,6 +396,7 @@ class NodeProcess:
             memory=node.load.memory,
             first_release_names=node.view.metadata.first_release_names,
         )
+        resp.sentinel.name = self.configuration.sentinel_name
         resp.configured_as_redis = self.configuration.as_redis
         if (self.configuration.kv_get_elements or (3 if self._standing.identity.from_first_release else 4)) == 3:
             resp.presumed_release = first_release.PRESUMED_FIRST

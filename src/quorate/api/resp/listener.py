@@ -16,12 +16,13 @@ from quorate.api.logins import Logins
 from quorate.api.resp import first_release
 from quorate.api.resp.command import CommandTable
 from quorate.api.resp.key_counts import KeyCounts
+from quorate.api.resp.peers.sentinel import Sentinel
+from quorate.api.resp.peers.topology import Topology
 from quorate.api.resp.pipeline import Pipeline
 from quorate.api.resp.scan_cursors import CURSOR_CHANNEL, ScanCursors
 from quorate.api.resp.scripting.libraries import Libraries
 from quorate.api.resp.scripting.scripts import CHANNEL, Scripts
 from quorate.api.resp.subscriptions import Subscriptions
-from quorate.api.resp.topology import Topology
 from quorate.api.resp.tracking import Tracking
 from quorate.api.sockets import Timeouts
 from quorate.base import limits
@@ -146,6 +147,7 @@ class RespListener:
     def attach(self) -> None:
         """Begin to receive what other nodes publish and announce."""
         self.tracking = Tracking(self.store, self.scheduler, cast(Any, self.connections))
+        self.sentinel = Sentinel(self.store, self.topology, self.subscriptions, self.tasks, self._disconnect_clients)
         self.announces = self.configured_as_redis = False
         self.store.on_published(self._on_published)
         self.store.notifications.attach(self)
@@ -162,6 +164,9 @@ class RespListener:
         """Stop accepting commands. Each connection closes once its replies are sent. Safe to call repeatedly."""
         self._closed = True
         self.tasks.stop()
+        self._disconnect_clients()
+
+    def _disconnect_clients(self) -> None:
         for connection in list(self.connections.values()):
             connection.close_after_replies()
 

@@ -18,7 +18,7 @@ from typing import Final
 from quorate.api.resp.command import ANY_NUMBER, Command
 from quorate.api.resp.options import SCAN_OPTIONS, parse_options, transact_clauses
 from quorate.api.resp.pipeline import READS
-from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, bucket_of
+from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SENTINEL_CHANNELS, SHARDED, bucket_of
 from quorate.base import databases
 from quorate.base.errors import CallerError, Forbidden
 from quorate.base.keyspace import split_name
@@ -44,11 +44,14 @@ def _second(actions: dict[bytes, Need], otherwise: Need) -> NeedOf:
 
 def _reading(kind: int) -> NeedOf:
     """Require the right to read the bucket of each channel. Channels belong to buckets as keys do."""
-    return lambda arguments: (Need.READ, [bucket_of(kind, name) for name in arguments[1:]])
+    return lambda arguments: (
+        Need.READ,
+        [bucket_of(kind, name) for name in arguments[1:] if name not in SENTINEL_CHANNELS],
+    )
 
 
-def _writing(arguments: list[bytes]) -> Buckets:
-    return Need.WRITE, [bucket_of(CHANNEL, arguments[1])]
+def _writing(arguments: list[bytes]) -> Need | Buckets:
+    return Need.ADMIN if arguments[1] in SENTINEL_CHANNELS else (Need.WRITE, [bucket_of(CHANNEL, arguments[1])])
 
 
 def _transacting(arguments: list[bytes]) -> Need | list[Buckets]:
@@ -78,7 +81,7 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     "script": Need.NOTHING,  # Each command of a script is checked separately.
     "function": _on_libraries,
     **dict.fromkeys(("readonly", "readwrite", "asking", "command", "info", "time", "role", "lastsave"), Need.NOTHING),
-    **dict.fromkeys(("cluster", "kv.cluster", "kv.ring", "wait", "waitaof"), Need.NOTHING),
+    **dict.fromkeys(("cluster", "sentinel", "kv.cluster", "kv.ring", "wait", "waitaof"), Need.NOTHING),
     "client": _second({b"LIST": Need.ADMIN, b"KILL": Need.ACTION}, Need.NOTHING),
     # Channels.
     **dict.fromkeys(("unsubscribe", "punsubscribe", "sunsubscribe"), Need.NOTHING),

@@ -10,6 +10,7 @@ from quorate.api.resp.commands import ALL_COMMANDS, COMMANDS_BEFORE_AUTHENTICATI
 from quorate.api.resp.commands.refused import refusal
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
+from quorate.api.resp.peers import sentinel
 from quorate.api.resp.pipeline import NO_KEYS, Ticket
 from quorate.api.resp.programs import ProgramRunner
 from quorate.api.resp.rights import ARGUMENT_BYTES_SHOWN, NEEDS
@@ -87,6 +88,8 @@ class RespServer(RespListener):
         return _COMMANDS
 
     def answer(self, question: list[bytes]) -> list[bytes]:
+        if question == sentinel.PROBE:
+            return self.sentinel.answer_probe()
         try:
             return pubsub.answer(self, question) or clients.answer(self, question)
         except (CallerError, ValueError):

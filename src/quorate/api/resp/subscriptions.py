@@ -22,13 +22,19 @@ CHANNEL: Final = 0
 PATTERN: Final = 1
 SHARDED: Final = 2
 """The kinds of subscriptions."""
+SENTINEL_CHANNELS: Final = frozenset(
+    b"+switch-master switch-master +sdown -sdown [-+]sdown +odown -odown [-+]odown +slave +sentinel "
+    b"+slave-reconf-done +replica-reconf-done".split()
+)
+"""The channels and patterns of Sentinel clients. Every user may subscribe. Only admins may publish, because a message
+can send clients, with their passwords, to any address."""
 _KEYSPACE: Final = b"__key"
 _MESSAGES: Final = (b"message", b"pmessage", b"smessage")
 
 
 def readable(account: Account, kind: int, name: bytes) -> bool:
     """True if the user may receive the messages of a channel, or of all channels that match a pattern."""
-    return account.everything or account.reads(bucket_of(kind, name))
+    return account.everything or name in SENTINEL_CHANNELS or account.reads(bucket_of(kind, name))
 
 
 def bucket_of(kind: int, name: bytes) -> bytes:

@@ -29,6 +29,7 @@ from quorate.cli.common.options import Duration, LocalPath, cluster_password_opt
 from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, program_name
 from quorate.cli.output.hosts import host_lines
 from quorate.dynamo.ring.buckets import Conflicts
+from quorate.metadata.redis_settings import SENTINEL_NAME
 from quorate.metadata.workers import by_host, worker_name
 from quorate.net.address import join_address, split_address
 from quorate.server.addresses import LOOPBACK
@@ -259,6 +260,11 @@ def _announce(plan: LocalCluster, children: list[Child]) -> None:
     lines = ["", click.style(f"Cluster {verb}: {count}, data in {plan.path}", bold=True)]
     lines += [f"  {line}" for line in host_lines([(name, [child.listen for child in those]) for name, those in hosts])]
     lines += ["", f"Dashboard: http://{children[0].listen['http']}/ui/"]
+    if plan.cluster.as_redis:
+        sentinels = ",".join([those[0].listen["client"] for _, those in hosts])
+        password = " (they need the password too)" if plan.cluster.password else ""
+        lines += ["", "Redis clients switch nodes with these Sentinel settings:"]
+        lines += [f"  master name: {SENTINEL_NAME}", f"  sentinels:   {sentinels}{password}"]
     suggestions = _suggestions(children[0].listen["client"], bool(plan.cluster.password))
     lines += ["", "Try in another terminal:", *(f"  {line}" for line in suggestions)]
     lines += ["", "Ctrl-C stops the cluster; the same command resumes it.", ""]

@@ -53,4 +53,5 @@ class Notifications(Protocol):
         """Report that keys may change without an announcement, now or in the next seconds."""
 
     def ask(self, question: list[bytes], reply: Callable[[list[bytes] | Failure], None], member: int = 0) -> None:
-        """Ask the front end of `member`, or those of all other usable members, and join their answers."""
+        """Ask the front end of `member`, even if suspected, or those of all other usable members, and join their
+        answers."""

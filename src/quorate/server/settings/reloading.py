@@ -28,6 +28,7 @@ APPLIED: Final = (
     "log_format",
     "log_level",
     "request_timeout_ms",
+    "sentinel_name",
     "sync_transactions",
     "tls_optional",
     "transfer_percent",

@@ -25,6 +25,7 @@ from quorate.api.resp.commands import (
     native,
     pubsub,
     scripts,
+    sentinel,
     sets,
     sorted_sets,
     streams,
@@ -35,7 +36,8 @@ from quorate.api.resp.programs import at_leader
 
 _TYPES = (strings, bitmaps, hashes, sets, sorted_sets, geo, lists, blocking, streams, hyperloglogs)
 _KEYS = (expiry, generic, all_keys)
-_MODULES = (native, *_TYPES, *_KEYS, clients, cluster, connection, transactions, scripts, pubsub, introspection, info)
+_CONNECTING = (clients, cluster, sentinel, connection)
+_MODULES = (native, *_TYPES, *_KEYS, *_CONNECTING, transactions, scripts, pubsub, introspection, info)
 
 
 _AT_LEADER = (

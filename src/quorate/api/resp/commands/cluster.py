@@ -8,12 +8,10 @@ from typing import Any
 from quorate.api.resp import replies
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.topology import View, node_id
+from quorate.api.resp.peers.topology import View, node_id
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import slot_of_name
 from quorate.base.limits import SLOTS
-from quorate.base.members import Departed, Member
-from quorate.dynamo.ring.transition import StagedRing
 from quorate.net.address import split_address
 
 Tell = Callable[["RespConnection", View], Any]
@@ -98,24 +96,12 @@ def _info(_: RespConnection, view: View) -> str:
     return "".join(f"{name}:{value}\r\n" for name, value in fields.items())
 
 
-def _my_id(connection: RespConnection, view: View) -> str:
-    """Return this node's id, even if the node is still joining or has already left."""
-    number = connection.store.self_number()
-    ring = connection.store.ring()
-    departed = ring.departed if isinstance(ring, StagedRing) else []
-    everybody: list[Member | Departed] = [*view.ring.members, *ring.members, *departed]
-    for known in everybody:
-        if known.number == number:
-            return node_id(known)
-    raise CallerError("this node is no member of the ring that it holds")
-
-
 _SUBCOMMANDS: dict[bytes, Tell] = {
     b"SLOTS": _slots,
     b"SHARDS": _shards,
     b"NODES": _nodes,
     b"INFO": _info,
-    b"MYID": _my_id,
+    b"MYID": lambda connection, view: connection.server.topology.own_id(),
 }
 
 COMMANDS = [Command("cluster", cluster, 2, ANY_NUMBER, "The ring as a Redis Cluster", CONNECTION, group="cluster")]

@@ -16,7 +16,15 @@ from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, Command
 from quorate.api.resp.commands.connection import ENDING, HTTP
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
-from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, Subscriber, check_channel, readable
+from quorate.api.resp.subscriptions import (
+    CHANNEL,
+    PATTERN,
+    SENTINEL_CHANNELS,
+    SHARDED,
+    Subscriber,
+    check_channel,
+    readable,
+)
 from quorate.api.sockets import keep_alive
 from quorate.base import steps
 from quorate.base.errors import CallerError
@@ -45,6 +53,8 @@ def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) ->
     for name in arguments[1:]:
         subscriptions.add(subscriber, kind, name)
         confirmations.append(form % (replies.bulk(name), subscriber.count(kind)))
+    if not SENTINEL_CHANNELS.isdisjoint(arguments):
+        connection.server.sentinel.watch()
     if connection.subscriber is None:
         keep_alive(connection.transport)
     connection.subscriber = subscriber

@@ -15,6 +15,7 @@ from quorate.base.failure import INTERNAL_ERROR, WITH_CONFLICTS
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.schemes import is_copied
 from quorate.dynamo.ring.view import Placement
+from quorate.metadata.placement.leaders import in_leader_order
 from quorate.node.common.buckets.live_buckets import RETIRED, LiveBuckets
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.election import SILENT_MS, Election
@@ -34,12 +35,6 @@ from quorate.values.requests import PutRequest
 
 LOOK_MS: Final = 50.0
 _NEEDS_ALL: Final = "conflicts is being changed, so every replica is needed, and cannot be reached: "
-
-
-def in_leader_order(voters: tuple[int, ...]) -> tuple[int, ...]:
-    """The order in which the voters lead. It depends only on the group, and gives neighbouring groups other leaders."""
-    first = sum(voters) % len(voters)
-    return voters[first:] + voters[:first]
 
 
 class Groups:

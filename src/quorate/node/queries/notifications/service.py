@@ -234,7 +234,8 @@ class NotificationService:
             else:
                 reply([word for _, answer in sorted(answers.items()) for word in answer.words])
 
-        ask(self._peers, filter(self._peers.usable, asked), partial(FrontEndAsk, words=question), _ANSWER_MS, done)
+        may_answer = self._peers.connected if member else self._peers.usable
+        ask(self._peers, filter(may_answer, asked), partial(FrontEndAsk, words=question), _ANSWER_MS, done)
 
     async def _answer(self, question: FrontEndAsk) -> FrontEndReply:
         return FrontEndReply(question.id, [] if self._front_end is None else self._front_end.answer(question.words))

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import msgspec
 
+from quorate.base.errors import CallerError
 from quorate.base.keyspace import DEFAULT_BUCKET
 from quorate.base.limits import SLOTS
 from quorate.base.members import Departed, Member
@@ -22,8 +23,10 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.schemes import placed_like
+from quorate.dynamo.ring.transition import StagedRing
 from quorate.interface.store import Store
 from quorate.metadata.contents import read_ring
+from quorate.metadata.placement.leaders import in_leader_order
 from quorate.metadata.placement.regions import in_region, region_of
 
 _NODE_ID_DIGITS = 40
@@ -42,6 +45,8 @@ class View(msgspec.Struct, frozen=True):
     ranges: list[SlotRange]
     """Sorted ranges that cover all slots. Adjacent ranges have different coordinators."""
     reachable: frozenset[int]
+    candidates: list[Member]
+    """All members, in the order in which they become the master of Sentinel clients."""
 
     def ranges_of(self, member: int) -> list[SlotRange]:
         return [found for found in self.ranges if found.coordinator.number == member]
@@ -65,14 +70,34 @@ class Topology:
         up = tuple([store.reachable(member.number) for member in ring.members])
         if self._view is None or self._key != (ring.version, bucket, up):
             reachable = frozenset(member.number for member, is_up in zip(ring.members, up, strict=True) if is_up)
-            self._view = View(ring, self._ranges(ring, bucket, reachable), reachable)
+            self._view = View(ring, self._ranges(ring, bucket, reachable), reachable, self._candidates(ring, bucket))
             self._key = (ring.version, bucket, up)
         return self._view
 
-    def _ranges(self, ring: Ring, bucket: BucketProperties, reachable: frozenset[int]) -> list[SlotRange]:
+    def own_id(self) -> str:
+        """Return this node's id, even if the node is still joining or has already left."""
+        number = self._store.self_number()
+        ring = self._store.ring()
+        departed = ring.departed if isinstance(ring, StagedRing) else []
+        everybody: list[Member | Departed] = [*self.view().ring.members, *ring.members, *departed]
+        for known in everybody:
+            if known.number == number:
+                return node_id(known)
+        raise CallerError("this node is no member of the ring that it holds")
+
+    def _lists_of(self, ring: Ring) -> PreferenceLists:
         if self._lists is None or self._lists[0] != ring.version:
             self._lists = (ring.version, PreferenceLists(ring))
-        lists = self._lists[1]
+        return self._lists[1]
+
+    def _candidates(self, ring: Ring, bucket: BucketProperties) -> list[Member]:
+        replicas = self._lists_of(ring).of(placed_like(bucket.pin, 0, ring.partitions), bucket.n).replicas
+        members = {member.number: member for member in ring.members}
+        leaders = [members.pop(number) for number in in_leader_order(tuple(sorted(replicas)))]
+        return leaders + list(members.values())
+
+    def _ranges(self, ring: Ring, bucket: BucketProperties, reachable: frozenset[int]) -> list[SlotRange]:
+        lists = self._lists_of(ring)
         members = {member.number: member for member in ring.members}
         slots_each = SLOTS // ring.partitions
         ranges: list[SlotRange] = []

@@ -1,0 +1,77 @@
+"""SENTINEL, with which clients find a ready node (`peers.sentinel`).
+
+No replicas are listed: every node's ROLE is master, and clients reject a replica with that role.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from quorate.api.resp import replies
+from quorate.api.resp.call import Call, handler_of
+from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.listener import RespListener
+from quorate.api.resp.peers.topology import node_id
+from quorate.base import steps
+from quorate.base.errors import CallerError
+from quorate.base.members import Member
+from quorate.net.address import split_address
+
+_USAGE: Final = (
+    "SENTINEL takes MASTERS, MYID, or the master's name after GET-MASTER-ADDR-BY-NAME, MASTER, SENTINELS, REPLICAS, "
+    "SLAVES or CKQUORUM. Failover is automatic"
+)
+
+
+async def _sentinel(call: Call, arguments: list[bytes]) -> bytes:
+    server = call.connection.server
+    sentinel = server.sentinel
+    await steps.Wait(sentinel.when_chosen)
+    found: Any
+    match [arguments[1].upper(), *arguments[2:]]:
+        case [b"MASTERS"]:
+            found = [_describe_master(server)]
+        case [b"MYID"]:
+            found = server.topology.own_id()
+        case [b"GET-MASTER-ADDR-BY-NAME", name]:
+            if name != sentinel.name.encode() or sentinel.master is None or sentinel.is_down:
+                return replies.null_array(call.resp3)  # The client asks its next Sentinel.
+            found = list(map(str, split_address(sentinel.master.client_address)))
+        case [b"MASTER" | b"SENTINELS" | b"REPLICAS" | b"SLAVES" | b"CKQUORUM", name] if name != sentinel.name.encode():
+            raise CallerError(f"No such master with that name. Use '{sentinel.name}', or set sentinel_name")
+        case [b"MASTER", _]:
+            found = _describe_master(server)
+        case [b"SENTINELS", _]:
+            found = [_describe(one, "sentinel", not server.store.reachable(one.number)) for one in _others(server)]
+        case [b"REPLICAS" | b"SLAVES", _]:
+            found = []
+        case [b"CKQUORUM", _]:
+            return replies.error("NOQUORUM", "no ready node can be reached") if sentinel.is_down else replies.OK
+        case _:
+            raise CallerError(_USAGE)
+    return replies.encode(found, call.resp3)
+
+
+def _others(server: RespListener) -> list[Member]:
+    return [member for member in server.topology.view().candidates if member.number != server.store.self_number()]
+
+
+def _describe(member: Member, role: str, is_down: bool) -> dict[str, str]:
+    host, port = split_address(member.client_address)
+    flags = f"s_down,{role},disconnected" if is_down else role
+    return {"name": node_id(member), "ip": host, "port": str(port), "runid": node_id(member), "flags": flags}
+
+
+def _describe_master(server: RespListener) -> dict[str, str]:
+    sentinel, view = server.sentinel, server.topology.view()
+    return _describe(sentinel.master or view.candidates[0], "master", sentinel.is_down) | {
+        "name": sentinel.name,
+        "role-reported": "master",
+        "config-epoch": str(view.ring.version),
+        "num-slaves": "0",
+        "num-other-sentinels": str(len(_others(server))),
+        "quorum": "1",
+    }
+
+
+COMMANDS = [Command("sentinel", handler_of(_sentinel), 2, ANY_NUMBER, "Find a ready node", CONNECTION, group="cluster")]

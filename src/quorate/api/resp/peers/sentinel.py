@@ -1,0 +1,128 @@
+"""Chooses the node that Sentinel clients use as their master, and announces when that changes.
+
+The master is the first ready node of `View.candidates`. All nodes of a region have that list, so they agree without a
+vote. While they disagree, no data is at risk, because any node serves any key.
+
+The first candidate leads the default bucket while it is healthy. Following every election instead would switch more
+often, and at each switch some clients drop their connections and resend commands.
+
+Nothing is probed until a client has used some node as a Sentinel.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from quorate.api.resp.peers.topology import Topology
+from quorate.api.resp.subscriptions import Subscriptions
+from quorate.base.failure import Failure
+from quorate.base.members import Member
+from quorate.base.tasks import Tasks
+from quorate.interface.store import Store
+from quorate.metadata.redis_settings import SENTINEL_NAME
+from quorate.net.address import split_address
+
+PROBE: Final = [b"SENTINEL"]
+_PROBE_INTERVAL_MS: Final = 200
+_CUT_OFF_TICKS: Final = 10
+"""After so many intervals without any ready node, this node counts as cut off."""
+
+
+class Sentinel:
+    def __init__(
+        self,
+        store: Store,
+        topology: Topology,
+        subscriptions: Subscriptions,
+        tasks: Tasks,
+        disconnect_clients: Callable[[], None],
+    ) -> None:
+        self._store, self._topology, self._subscriptions = store, topology, subscriptions
+        self._tasks, self._disconnect_clients = tasks, disconnect_clients
+        self.name = SENTINEL_NAME
+        self.master: Member | None = None
+        """The latest master. It stays while `is_down`."""
+        self.is_down = True
+        """True if no ready node is known."""
+        self._is_ready: dict[int, bool] = {}
+        """The results of the latest probes, for the master and the candidates before it."""
+        self._probing: set[int] = set()
+        self._waiting: list[Callable[[None], None]] = []
+        self._down_ticks = 0
+        self._task = tasks.add("sentinel", self._tick)
+
+    def watch(self) -> None:
+        """Begin to watch the master. The other nodes begin too, because this one may be the next to fail."""
+        if self._task.state == "idle":
+            self._task.wake()
+            self._store.notifications.ask(PROBE, lambda answers: None)
+
+    def when_chosen(self, resume: Callable[[None], None]) -> None:
+        """Call `resume` once `master` and `is_down` are valid. It waits only for the first probe of a candidate."""
+        self.watch()
+        self._waiting.append(resume)
+        self._choose()
+
+    def answer_probe(self) -> list[bytes]:
+        """Return nothing if this node is ready. So nodes of 0.11.0, which ignore the question, count as ready."""
+        self._task.wake()
+        return [] if self._is_ready_here() else [b"UNREADY"]
+
+    def _is_ready_here(self) -> bool:
+        return not (self._tasks.stopped or self._store.lacking())
+
+    def _tick(self) -> float:
+        for number in list(self._is_ready):
+            self._probe(number)
+        self._choose()
+        self._down_ticks = self._down_ticks + 1 if self.is_down else 0
+        if self._down_ticks == _CUT_OFF_TICKS and self.master is not None:
+            self._disconnect_clients()  # Many clients ask for the master only when they reconnect.
+        return _PROBE_INTERVAL_MS
+
+    def _probe(self, number: int) -> None:
+        if number not in self._probing:
+            self._probing.add(number)
+            self._store.notifications.ask(PROBE, partial(self._on_probed, number), number)
+
+    def _on_probed(self, number: int, answer: list[bytes] | Failure) -> None:
+        self._probing.remove(number)
+        self._is_ready[number] = answer == []
+        self._choose()
+
+    def _choose(self) -> None:
+        chosen, consulted = None, {}
+        for member in self._topology.view().candidates if self._store.serves else ():
+            if member.number == self._store.self_number():
+                is_ready = self._is_ready_here()
+            elif member.number in self._is_ready:
+                is_ready = consulted[member.number] = self._is_ready[member.number]
+            else:
+                self._probe(member.number)
+                return
+            if is_ready:
+                chosen = member
+                break
+        self._is_ready = consulted
+        self._switch_to(chosen)
+        waiting, self._waiting = self._waiting, []
+        for resume in waiting:
+            resume(None)
+
+    def _switch_to(self, new: Member | None) -> None:
+        old, was_down = self.master, self.is_down
+        self.master, self.is_down = new or old, new is None
+        if old is None:
+            return
+        has_moved = new is not None and new.client_address != old.client_address
+        if has_moved or self.is_down != was_down:
+            # node-redis misses +switch-master, and asks again only on these events.
+            self._announce(b"+sdown" if has_moved or self.is_down else b"-sdown", f"master {self.name}", old)
+        if new is not None and has_moved:
+            self._announce(b"+switch-master", self.name, old, new)
+
+    def _announce(self, channel: bytes, subject: str, *members: Member) -> None:
+        addresses = [str(part) for member in members for part in split_address(member.client_address)]
+        self._subscriptions.deliver(channel, " ".join([subject, *addresses]).encode(), sharded=False)

@@ -1,0 +1,87 @@
+"""Every node is a Sentinel: all name the same ready node, and announce when that changes."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.api.resp.commands import ALL_COMMANDS
+from quorate.api.resp.rights import check_rights
+from quorate.metadata.users import Account, User
+from tests.unit.api.resp.three_servers import Servers
+from tests.unit.redis_cluster import drop
+from tests.unit.small_cluster import member
+
+FAULTS = {
+    "dies": lambda cluster: cluster.kill(1),
+    "freezes": lambda cluster: drop(cluster, lambda sender, target, message: 1 in (sender, target)),
+    "is cut off": lambda cluster: cluster.isolate(1),
+    "stops": lambda cluster: cluster.servers[1].close(),
+}
+
+
+@pytest.fixture
+def cluster():
+    servers = Servers()
+    servers.run_until(lambda: not any(node.lacking() for node in servers.nodes.values()), "all nodes are ready")
+    return servers
+
+
+def address(node):
+    return member(node).client_address.encode().split(b":")
+
+
+def masters(cluster, *nodes):
+    return [cluster.client(node).call("SENTINEL get-master-addr-by-name mymaster") for node in nodes]
+
+
+def test_all_nodes_name_the_leader(cluster):
+    cluster.client(2, "SET k v")
+    (leader,) = [number for number, node in cluster.nodes.items() if node.groups.report()["leading"]]
+    assert masters(cluster, 1, 2, 3) == [address(leader)] * 3
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_the_other_nodes_announce_one_switch(cluster, fault):
+    listeners = [cluster.client(node, "SUBSCRIBE +switch-master", "PSUBSCRIBE [-+]sdown") for node in (2, 3)]
+    cluster.world.run(100)
+    FAULTS[fault](cluster)
+    for listener in listeners:
+        assert [(one[-2], one[-1].split()) for one in listener.pushes(2_500)] == [
+            (b"+sdown", [b"master", b"mymaster", *address(1)]),
+            (b"+switch-master", [b"mymaster", *address(1), *address(2)]),
+        ]
+    assert masters(cluster, 2, 3) == [address(2)] * 2
+
+
+def test_a_node_that_is_cut_off_sends_its_clients_away_until_it_returns(cluster):
+    assert masters(cluster, 3) == [address(1)]
+    client = cluster.client(1)
+    cluster.isolate(1)
+    client.wait(3_000)
+    assert client.connection.transport.closed
+    assert not isinstance(masters(cluster, 1)[0], list)
+    assert b"s_down,master,disconnected" in cluster.client(1).call("SENTINEL MASTER mymaster")
+    cluster.heal()
+    cluster.world.run(6_000)
+    assert masters(cluster, 1, 2, 3) == [address(1)] * 3
+
+
+def test_only_the_configured_name_is_known(cluster):
+    cluster.servers[2].sentinel.name = "jobs"
+    client = cluster.client(2, resp3=False)
+    assert client.call("SENTINEL MASTERS") == [client.call("SENTINEL MASTER jobs")]
+    assert [one[3:6:2] for one in client.call("SENTINEL SENTINELS jobs")] == [address(1), address(3)]
+    assert client.call("SENTINEL REPLICAS jobs") == []
+    for wrong in ("MASTER mymaster", "MASTER", "FAILOVER jobs"):
+        assert client.call(f"SENTINEL {wrong}").word == "ERR"
+
+
+def test_any_user_may_follow_the_master_but_not_announce_one():
+    def is_allowed(user, line):
+        return check_rights(Account("app", user), ALL_COMMANDS[line.split()[0]], line.split(), 0, []) is None
+
+    for line in (b"SENTINEL MASTERS", b"SUBSCRIBE +switch-master", b"PSUBSCRIBE [-+]sdown"):
+        assert is_allowed(User(), line)
+    assert not is_allowed(User(), b"SUBSCRIBE +switch-master news")
+    assert is_allowed(User(write=("*",)), b"PUBLISH news text")
+    assert not is_allowed(User(write=("*",)), b"PUBLISH +switch-master elsewhere")
