@@ -111,6 +111,7 @@ class Bank:
 
 
 @pytest.mark.parametrize("size, slow", [(3, 0), (3, 3), (5, 2)])
+@pytest.mark.extended
 def test_the_total_is_exact_under_load_and_no_client_fails(size: int, slow: int) -> None:
     cluster = TransactionCluster(size)
     cluster.delay_ms[slow] = 6
@@ -437,8 +438,12 @@ def test_the_total_is_exact_on_stdout_and_in_a_file(monkeypatch: pytest.MonkeyPa
 
 
 def test_an_export_that_accepts_partial_transactions_reads_no_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    commands, command = [], exporter.WholeExport._command
+    monkeypatch.setattr(exporter.WholeExport, "_command", lambda *words: commands.append(words[1]) or command(*words))
     result = export(monkeypatch, {"conflicts": "none"}, "--accept-partial-transactions")
-    assert result.exit_code == 0 and sum(balances(result.stdout)) in (199, 201)
+    assert result.exit_code == 0 and len(balances(result.stdout)) == 2 and "KV.SNAPSHOT" not in commands
+    export(monkeypatch, {"conflicts": "none"})
+    assert "KV.SNAPSHOT" in commands
 
 
 @pytest.mark.parametrize("properties", [{"conflicts": "lww"}, {"read_only": "true"}])

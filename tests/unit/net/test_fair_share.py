@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from quorate.base.tasks import Tasks
 from quorate.net import fair_share
 from quorate.net.fair_share import FairShare
 
@@ -15,7 +16,8 @@ class Loop:
 
     def __init__(self):
         self.now_ms, self.due, self.handled = 0.0, [], []
-        self.share = FairShare(SimpleNamespace(clock=self, scheduler=self, count=lambda event: None))
+        self.tasks = Tasks(self, self)
+        self.share = FairShare(SimpleNamespace(tasks=self.tasks, clock=self, scheduler=self, count=lambda event: None))
 
     def monotonic_ms(self):
         return self.now_ms
@@ -58,11 +60,11 @@ def test_an_error_in_one_request_does_not_stop_the_others():
     assert loop.turn() == [(1, 1)]
 
 
-def test_the_queue_is_bounded_and_can_be_cleared(monkeypatch):
+def test_the_queue_is_bounded_and_stops_with_the_node(monkeypatch):
     monkeypatch.setattr(fair_share, "WAITING_MAX", 2)
     loop = Loop()
     loop.receive(1, 2, 3)
     assert len(loop.turn(other_work_ms=10)) == 2
     loop.receive(4)
-    loop.share.clear()
+    loop.tasks.stop()
     assert loop.turn() == []

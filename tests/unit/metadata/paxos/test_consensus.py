@@ -285,7 +285,7 @@ def test_who_may_not_propose_is_told_what_to_do() -> None:
     with pytest.raises(CallerError, match="plan the change anew"):
         chain(1, ring(2)).begin(ring(2))
     for node in (chain(1, ring(1), Memory.LOST), chain(4, ring(1)), chain(1, ring(1), Memory.ABSTAINING)):
-        with pytest.raises(Unavailable, match="another member"):
+        with pytest.raises(Unavailable, match="another node"):
             node.begin(ring(2))
 
 
