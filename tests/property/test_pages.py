@@ -189,6 +189,7 @@ def adopted(pages: PageSet, record: Record, kind: bytes, event: tuple[int, int, 
 @pytest.mark.usefixtures("marks_in_the_record")
 @examples(40)
 @given(steps, st.sampled_from([0, 3_000]), st.booleans())
+@pytest.mark.extended
 def test_writes_and_merges_of_pages_equal_those_of_elements(history: list[tuple], ttl_ms: int, apart: bool):
     pages, now_ms, ticks = PageSet(), 1_000_000, count()
     plain, paged = [Record({}, [])] * 3, [Record({}, [])] * 3

@@ -55,6 +55,7 @@ def read_range(cluster: SmallCluster, node: int, request: KeysRequest) -> list[t
     records_max=st.integers(1, 4),
     page_bytes=st.sampled_from([1, 1_000_000]),
 )
+@pytest.mark.extended
 def test_a_range_is_what_was_written(
     writes: list[tuple[bytes, int, bool]],
     down: int,

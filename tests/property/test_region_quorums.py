@@ -121,6 +121,7 @@ def check_step(what: str, before: ClusterMetadata, after: ClusterMetadata, bucke
 
 
 @pytest.mark.parametrize("block", first_of(range(4)))
+@pytest.mark.extended
 def test_quorums_intersect_through_any_changes_of_regions(block: int) -> None:
     happened: Counter[str] = Counter()
     for seed in range(3 * block, 3 * block + 3):

@@ -104,6 +104,7 @@ class Copies:
 
 @examples(30)
 @given(st.lists(rounds, min_size=1, max_size=5), st.sampled_from([SORTED_SET, HASH]))
+@pytest.mark.extended
 def test_every_increment_counts_as_with_marks_in_the_record(history: list[tuple], kind: bytes):
     copies = Copies()
     for step in SHARED:

@@ -10,6 +10,7 @@ from typing import Any
 from unittest.mock import patch
 
 import hypothesis.strategies as st
+import pytest
 from hypothesis import given
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 from msgspec.structs import replace
@@ -216,7 +217,7 @@ class TreesMachine(RuleBasedStateMachine):
 
 
 TreesMachine.TestCase.settings = examples(25, stateful_step_count=50)
-TestTrees = TreesMachine.TestCase
+TestTrees = pytest.mark.extended(TreesMachine.TestCase)
 
 
 @given(

@@ -49,6 +49,7 @@ CAUGHT_BY = {
 
 
 @pytest.mark.parametrize("seed", tiers(range(40), default=1))
+@pytest.mark.extended
 def test_the_model_allows_what_the_cluster_does(seed: int) -> None:
     outcome = run(seed, MIXED)
     assert outcome.violations == [], replay_command(seed, MIXED)

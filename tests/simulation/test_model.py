@@ -423,6 +423,7 @@ def test_a_context_is_refused_only_if_totals_can_be_missing_and_then_changes_not
     assert not allowed("siblings", ["1 1-2 eu: HSET a 5 → 1", read[1], elsewhere], paged=True)
 
 
+@pytest.mark.extended
 def test_the_search_finds_the_order_of_appends_with_unknown_outcomes() -> None:
     appends = ["1 1-2: SET a → 'OK'", "2 3-4: APPEND b → 2", *(f"2 3-5: APPEND {more} → ?" for more in "cde")]
     for order in permutations("cde"):

@@ -12,6 +12,7 @@ OPTIONS = SimOptions(workload="tables", seconds=6)
 
 
 @pytest.mark.parametrize("seed", tiers([6, 1, 2, 3, 4], default=1))
+@pytest.mark.extended
 def test_a_seed_passes(seed: int) -> None:
     outcome = run(seed, OPTIONS)
     assert outcome.violations == []

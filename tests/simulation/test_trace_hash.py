@@ -37,6 +37,7 @@ def test_equal_seeds_give_equal_traces_across_processes() -> None:
     assert len(set(here)) == len(SEEDS)
 
 
+@pytest.mark.extended
 def test_a_transcript_changes_nothing() -> None:
     lines: list[str] = []
     plain = run(2, SHORT)

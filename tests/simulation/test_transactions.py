@@ -20,6 +20,7 @@ USABLE_AGAIN_US = 2_000_000
 
 
 @pytest.mark.parametrize("seed", tiers(range(1, 41), default=1))
+@pytest.mark.extended
 def test_a_seed_passes(seed: int) -> None:
     assert run(seed, OPTIONS).violations == []
 

@@ -72,6 +72,7 @@ def test_ycsb_has_its_own_keys_records_and_bucket(bench: Bench, cluster: FakeClu
     assert set(map(len, cluster.buckets[b"mine"].values.values())) == {5}
 
 
+@pytest.mark.extended
 def test_loading_and_running_can_be_separate(bench: Bench) -> None:
     (unloaded,) = bench("--workload", "c", "--phases", "run", *FEW)
     assert (unloaded["count"], set(unloaded["errors"]), unloaded["failed_puts"]) == (0, {"MissingValue"}, 0)

@@ -81,6 +81,7 @@ def test_people_read_a_table(cluster: FakeCluster, capfd: pytest.CaptureFixture[
     assert captured.err == ""
 
 
+@pytest.mark.extended
 def test_a_checked_run_ends_with_a_verdict(
     cluster: FakeCluster, bench: Callable[..., list[dict[str, Any]]], capfd: pytest.CaptureFixture[str]
 ) -> None:

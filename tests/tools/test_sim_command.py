@@ -35,6 +35,7 @@ def invoke(*arguments: str) -> Result:
     return CliRunner().invoke(module.sim_command, arguments, standalone_mode=False)
 
 
+@pytest.mark.extended
 def test_one_run_prints_its_verdict_and_its_hash() -> None:
     result = invoke("--seed", "3", *QUICK)
     assert result.return_value == 0
@@ -88,6 +89,7 @@ def test_a_replay_command_gives_the_options_back(monkeypatch: pytest.MonkeyPatch
         assert seen[-1] == (31, options)
 
 
+@pytest.mark.extended
 def test_a_transcript_tells_what_happened_after_a_legend() -> None:
     result = invoke("--seed", "3", "--trace", *QUICK)
     assert result.output.startswith(LEGEND)
@@ -116,6 +118,7 @@ def test_a_transcript_of_some_subjects() -> None:
 
 
 @pytest.mark.sources
+@pytest.mark.extended
 def test_a_transcript_changes_nothing_and_marks_where_a_check_failed() -> None:
     planted = ("--mutant", "acknowledge-one-replica-early")
     result = invoke("--seed", "3", "--trace", *planted, *QUICK)
@@ -224,6 +227,7 @@ def test_bad_input_is_a_usage_error_that_says_why(arguments: list[str], message:
     assert message in result.output
 
 
+@pytest.mark.extended
 def test_faults_none_means_none() -> None:
     assert run(1, SimOptions(seconds=2, faults=())).faults == {"heal": 1}
     assert len(KINDS) == len(set(KINDS))

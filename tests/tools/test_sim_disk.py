@@ -27,6 +27,7 @@ def test_syncs_answer_later_on_the_loop() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from([b"a", b"b", b"c"]), st.sampled_from([b"1", b"2", None]))), st.data())
+@pytest.mark.extended
 def test_power_loss_keeps_what_was_synced_and_a_prefix_of_the_rest(
     batches: list[tuple[bytes, bytes | None]], data: st.DataObject
 ) -> None:

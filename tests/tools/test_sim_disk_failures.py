@@ -104,6 +104,7 @@ class Pair:
 
 
 @given(STEPS)
+@pytest.mark.extended
 def test_it_fails_as_the_unreliable_engine_does(steps: list[tuple[object, ...]]) -> None:
     pair = Pair()
     for step in steps:

@@ -63,6 +63,7 @@ def test_the_operator_and_the_stories_of_days_can_be_left_out_too() -> None:
         assert not {*outcome.occurred} & {*without.occurred}
 
 
+@pytest.mark.extended
 def test_a_fault_that_is_withheld_has_not_occurred() -> None:
     """A single node holds what nobody else holds: its disk is never taken."""
     outcome = run(2, SimOptions(nodes=1, seconds=12, faults=("wipe",)))

@@ -122,6 +122,7 @@ def _history_of_a_faulty_store(rng: random.Random) -> list[Transaction]:
     return [*history, did(*(Read(key, elements) for key, elements in lists.items()), at=(100, 101))]
 
 
+@pytest.mark.extended
 def test_it_agrees_with_a_search_of_all_orders() -> None:
     rng, verdicts = random.Random(1), []
     for _ in range(1_000):

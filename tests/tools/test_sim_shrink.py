@@ -50,6 +50,7 @@ class World:
     st.floats(0, 55),
     st.integers(1, 3),
 )
+@pytest.mark.extended
 def test_only_what_the_bug_needs_is_left(world: tuple[int, set[int]], begins_s: float, clients: int) -> None:
     faults, needed = world
     made = World(faults, needed, begins_s, clients)
@@ -92,6 +93,7 @@ def test_ranges_of_names_are_read_back(names: set[str]) -> None:
     assert len(names) < 2 or text.count(",") < len(names)
 
 
+@pytest.mark.extended
 def test_ranges_are_short_and_wrong_ones_are_refused() -> None:
     assert ranges_of(["f1", "f3", "f2", "m2", "f7"]) == "f1-f3,f7,m2"
     assert names_of("f1-3, m2,,odd") == ("f1", "f2", "f3", "m2", "odd")
