@@ -132,7 +132,7 @@ def test_a_plot_without_matplotlib_names_the_extra(
     bench("--workload", "get", "--output", "a.json", *FEW)
     monkeypatch.setitem(sys.modules, "matplotlib", None)
     assert run(["bench", "plot", "a.json", "--output", "a.svg"]) == 1
-    assert "quorate[plots]" in capfd.readouterr().err
+    assert "pip install matplotlib" in capfd.readouterr().err
 
 
 @pytest.mark.parametrize(("old", "new"), [('"format": 1', '"format": 2'), ("HISTF", "HISTFx"), ("{", "[")])

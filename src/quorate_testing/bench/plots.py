@@ -33,7 +33,7 @@ def plot(runs: dict[str, Results], path: Path) -> None:
     try:
         matplotlib, figures = map(importlib.import_module, ("matplotlib", "matplotlib.figure"))
     except ImportError:
-        raise CallerError("plots need matplotlib. Install it with: pip install 'quorate[plots]'") from None
+        raise CallerError("plots need matplotlib. Install it with: pip install matplotlib") from None
     timed = [(title, phase) for title, phase in curves if phase.windows and phase.recorded.window_s > 0]
     # Without random names and a date, equal runs give equal files.
     with matplotlib.rc_context({"svg.hashsalt": "quorate", "svg.fonttype": "none"}):

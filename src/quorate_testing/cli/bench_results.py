@@ -50,7 +50,7 @@ def compare_command(first: Path, second: Path, as_json: bool) -> None:
 def plot_command(results: tuple[Path, ...], output: Path, as_json: bool) -> None:
     """Draw latency by percentile, and throughput over time, for one or more runs.
 
-    Needs matplotlib: pip install 'quorate[plots]'.
+    Needs matplotlib: pip install matplotlib.
     """
     if len(results) > RUNS_MAX:
         raise click.UsageError(f"a chart shows at most {RUNS_MAX} runs")
