@@ -9,9 +9,8 @@ name: quorate
 
 x-node: &node
   image: quorate
-  build:
-    context: ..
-    dockerfile: deploy/Containerfile
+  # n1 builds the image for all services.
+  pull_policy: never
   command:
     - start
     - --data=/var/lib/quorate
@@ -36,6 +35,9 @@ x-node: &node
 services:
   n1:
     <<: *node
+    build:
+      context: ..
+      dockerfile: deploy/Containerfile
     hostname: n1
     ports: ["127.0.0.1:7401:7401", "127.0.0.1:7501:7501"]
     volumes: ["n1:/var/lib/quorate"]
