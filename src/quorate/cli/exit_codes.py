@@ -22,7 +22,7 @@ MEANINGS = {
     USAGE: "Wrong usage.",
     SIBLINGS: "The key has siblings.",
     NOT_FOUND: "Not found.",
-    UNAVAILABLE: "Unavailable: nothing was done. For `backup`: some nodes are missing, but no write is.",
+    UNAVAILABLE: "Unavailable: nothing was done. For `backup` and its `verify`: a good backup lacks some nodes.",
     OUTCOME_UNKNOWN: "Outcome unknown: the write may have been done.",
     CONDITION_NOT_MET: "The condition was not met: nothing was written.",
     NOT_PRUNED: "For `backup`: the backup is good, but --keep has failed.",

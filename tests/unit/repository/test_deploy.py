@@ -9,7 +9,6 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
-from string import Template
 from typing import Any, Final
 
 import pytest
@@ -17,6 +16,7 @@ import yaml
 
 from quorate.cli.nodes.start import configuration_of, start_command
 from quorate.cli.recovery.backup import create_command
+from quorate.server.addresses import parse_address
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.process import FILES_WANTED
 from tests.unit.repository.manifests import Manifests
@@ -92,12 +92,19 @@ def test_systemd_accepts_the_units(tmp_path: Path) -> None:
     assert (verified.returncode, verified.stderr) == (0, "")
 
 
-def test_the_timer_runs_a_valid_backup_command() -> None:
-    settings = dict(re.findall(r"^(\w+)=(.*)$", (DEPLOY / "quorate-backup.service").read_text(), re.MULTILINE))
+@pytest.mark.parametrize(
+    ("node", "hosts"), [("", ["h1", "127.0.0.1", "192.0.2.1", "2001:db8::1"]), ("h2:7401", ["h2"])]
+)
+def test_the_timer_backs_up_through_any_address_of_its_host(node: str, hosts: list[str]) -> None:
+    unit = (DEPLOY / "quorate-backup.service").read_text().replace("\\\n", " ")
+    settings = dict(re.findall(r"^(\w+)=(.*)$", unit, re.MULTILINE))
     variables = dict(one.split("=") for one in settings["Environment"].split())
-    _, name, *arguments = Template(settings["ExecStart"]).substitute(variables).split()
+    script = shlex.split(settings["ExecStart"])[2].replace("$$", "$").replace("%H", "h1").replace("%%", "%")
+    script = "hostname() { echo 192.0.2.1 2001:db8::1; }; " + script.replace("/opt/quorate/bin/quorate", "echo")
+    name, *arguments = run("sh", "-c", script, QUORATE_NODE=node, **variables).stdout.split()
     options = create_command.make_context(name, arguments).params
     assert (name, options["folder"], options["keep"]) == ("backup", Path(unit_setting("ReadWritePaths")[1:]), 7)
+    assert list(map(parse_address, options["node"].split(","))) == [(host, 7401) for host in hosts]
 
 
 @pytest.mark.parametrize(("code", "pause_s"), [(0, 86_400), (5, 86_400), (8, 86_400), (1, 600)])

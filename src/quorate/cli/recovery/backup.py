@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import click
 
-from quorate.base.errors import CallerError, Forbidden, NewerFormat, QuorateError
+from quorate.base.errors import CallerError, Forbidden, NewerFormat, QuorateError, Unavailable
 from quorate.base.plain_text import printable
 from quorate.cli.common.options import json_option
 from quorate.cli.connections.cluster_link import pause
@@ -44,6 +44,19 @@ folder_argument = click.argument("folder", metavar="DEST", type=PathOrS3())
 _REPLY_TIMEOUT_S: Final = 3.0
 """The wait for a node's reply. It is shorter than a pause, so one silent node cannot let the others' pauses expire."""
 _RENEW_INTERVAL_S: Final = 1.0
+
+
+class NoBackup(QuorateError):
+    """No backup was written or read, because a node or the object store is unreachable."""
+
+
+@contextmanager
+def _unavailable_as_error() -> Iterator[None]:
+    """Exit with 1 instead of 5 if a service is unreachable, because schedules take 5 for a good backup."""
+    try:
+        yield
+    except Unavailable as error:
+        raise NoBackup(str(error)) from None
 
 
 class _BackupGroup(click.Group):
@@ -96,6 +109,7 @@ def backup_command() -> None:
 @click.option("--full", is_flag=True, help="Copy every file, and share none with earlier backups.")
 @click.option("--region", help="Copy only the nodes in this region. Leaves out buckets that the region does not store.")
 @node_options
+@_unavailable_as_error()
 def create_command(
     folder: Path | ObjectStore,
     keep: int | None,
@@ -110,7 +124,7 @@ def create_command(
     Exit codes:
       0  every node has written its part
       5  some nodes have not, but the others have every acknowledged write
-      1  the backup may lack acknowledged writes; --keep removes nothing
+      1  there is no backup, or it may lack acknowledged writes; --keep removes nothing
       8  the backup has every acknowledged write, but --keep has failed
     """
     began, backup_id = time.monotonic(), time.strftime(ID_FORMAT, time.gmtime())
@@ -299,6 +313,7 @@ def _listed(archive: Archive, backup_id: str) -> Backup:
 @folder_argument
 @click.argument("backup_id", metavar="[ID]", required=False)
 @json_option
+@_unavailable_as_error()
 def verify_command(folder: Path | ObjectStore, backup_id: str | None, as_json: bool) -> int:
     """Read the backup ID in DEST, or the latest, as a restore would: all files and all records.
 

@@ -13,6 +13,7 @@ S3 has no hard links, so a part refers to the unchanged files of earlier backups
 from __future__ import annotations
 
 import contextlib
+import logging
 import re
 import shutil
 from collections.abc import Callable, Collection, Iterable
@@ -22,7 +23,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.errors import CallerError, NewerFormat, StartupError
+from quorate.base.errors import CallerError, NewerFormat, StartupError, Unavailable
 from quorate.base.limits import MIB
 from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import Backup, Part, StoredFile, folder_of, good_backups, is_id
@@ -31,6 +32,8 @@ from quorate.server.directory.json_files import DOCUMENT_BYTES_MAX, decode_as, e
 
 _PART: Final = re.compile(r"(\w+)/([^/]+)\.json")
 _FILE_NAME: Final = re.compile(r"\w[\w.-]*")
+
+log = logging.getLogger("quorate.backup")
 
 
 class S3Archive:
@@ -136,7 +139,10 @@ class S3PartWriter(Writer[ObjectStore]):
         # Files that are newer than the latest part are left over from interrupted backups. If the list of
         # such a part still arrives, `read_existing` excludes it.
         latest = max(own, default="")
-        self.target.delete(name for name in sizes if _is_backup_file(name) and name.split("/")[2] > latest)
+        try:
+            self.target.delete(name for name in sizes if _is_backup_file(name) and name.split("/")[2] > latest)
+        except (CallerError, Unavailable) as error:
+            log.warning("the files of an interrupted backup stay until --keep removes them: %s", error)
         for backup_id in reversed(own):
             with contextlib.suppress(StartupError, FileNotFoundError):  # It is damaged, so try the part before it.
                 files = archive.part(backup_id, folder_of(self.node)).files

@@ -10,6 +10,7 @@ import contextlib
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from functools import cached_property
 from pathlib import Path
@@ -28,6 +29,7 @@ PIECE_BYTES: Final = 8 * MIB
 _UPLOAD_PIECES_MAX: Final = 10_000
 """S3's limit for the parts of one upload."""
 _UPLOADS_IN_FLIGHT: Final = 2
+_DELETES_IN_FLIGHT: Final = 16
 _RETRIES_MAX: Final = 8
 """With pauses of up to 5 seconds, so that a backup outlasts a short restart of the server."""
 _URL: Final = re.compile(r"s3://([A-Za-z0-9][\w.-]{1,254})((?:/(?!\.\.?(?:/|$))[^/?#\x00-\x1f\x7f]+)*)/?", re.ASCII)
@@ -118,10 +120,14 @@ class ObjectStore:
                 raise failures[0]
 
     def delete(self, names: Iterable[str]) -> None:
-        """Delete these objects, if they exist. The library sends up to 1,000 in one request."""
-        if keys := [self._key(name) for name in names]:
-            with self._explained(""):
-                self._store.delete(keys)
+        """Delete these objects, if they exist. Each takes a request, because some services refuse bulk deletes."""
+
+        def delete_one(name: str) -> None:
+            with contextlib.suppress(FileNotFoundError), self._explained(name):
+                self._store.delete(self._key(name))
+
+        with ThreadPoolExecutor(_DELETES_IN_FLIGHT) as pool:
+            list(pool.map(delete_one, names))
 
     def _key(self, name: str) -> str:
         return f"{self.prefix}/{name}".strip("/")
@@ -150,6 +156,7 @@ class ObjectStore:
                 raise CallerError(f"cannot read the file in AWS_CA_BUNDLE: {error.strerror}") from None
         return S3Store(
             self._bucket,
+            disable_bulk_delete=True,
             client_options=options,
             retry_config={"max_retries": _RETRIES_MAX, "backoff": {"max_backoff": timedelta(seconds=5)}},
         )
@@ -160,7 +167,7 @@ class ObjectStore:
         try:
             from obstore.exceptions import BaseError  # noqa: PLC0415 - an optional dependency
         except ImportError:
-            raise CallerError(f"{self} needs the package obstore. Install it with: pip install 'quorate[s3]'") from None
+            raise CallerError(f"{self} needs the package obstore. Install it with: pip install obstore") from None
         try:
             yield
         except (BaseError, OSError, ValueError) as error:

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import shutil
+from unittest.mock import Mock
 
 import pytest
 from obstore.store import MemoryStore
 
 from quorate.base.errors import CallerError, StartupError, Unavailable
+from quorate.cli.main import run
 from quorate.cli.recovery.backup import _listed
 from quorate.server.backups.in_s3 import S3Archive
 from quorate.server.backups.object_store import ObjectStore, _translated
 from quorate.server.backups.parts import chosen_backup, verify
 from quorate.server.backups.writer import BackupFailed
+from tests.free_ports import held_port
 from tests.unit.server.backups.backup_nodes import Node
 
 FIRST, SECOND, THIRD = (f"2026120{day}T000000Z" for day in (1, 2, 3))
@@ -199,3 +202,23 @@ def test_two_clusters_that_mark_a_prefix_together_do_not_lock_each_other_out(sto
     assert S3Archive(store).ids() == [FIRST, SECOND]
     for node in (ours, theirs):
         node.engine.close()
+
+
+@pytest.mark.parametrize("error", [CallerError, Unavailable])
+def test_leftovers_that_cannot_be_deleted_do_not_block_a_backup(store, nodes, tmp_path, monkeypatch, error):
+    store.upload(f"files/n1/{SECOND}/000099.sst", [b"left"], 4)
+    with monkeypatch.context() as patch:
+        patch.setattr(store, "delete", Mock(side_effect=error("refused")))
+        for node in nodes:
+            node.back_up(THIRD)
+    assert not faults(store, THIRD, tmp_path)
+    S3Archive(store).prune("n1", 7, ["n1", "n2"])
+    assert SECOND not in tables(store, "n1")
+
+
+def test_an_unreachable_node_or_service_is_not_reported_as_a_good_backup(monkeypatch):
+    monkeypatch.setattr(ObjectStore, "sizes", Mock(side_effect=Unavailable("no answer")))
+    monkeypatch.setattr("quorate.cli.connections.missing_node.advice", str)
+    assert run(["backup", "verify", "s3://bucket"]) == 1
+    with held_port() as port:
+        assert run(["backup", "s3://bucket", "--node", f"127.0.0.1:{port}"]) == 1
