@@ -11,8 +11,10 @@ from typing import Any
 
 import pytest
 
+from quorate.base.errors import Unavailable
 from quorate.base.limits import MIB
 from quorate.cli.connections.link import Link
+from quorate.cli.main import run
 from tests.conftest import Cluster, MakeCluster, run_cli
 
 pytestmark = pytest.mark.integration
@@ -188,3 +190,21 @@ def test_functions_and_the_ttls_of_fields_come_back(make_cluster: MakeCluster, t
         assert link.command("FCALL", "seven", 0) == 7
         assert link.command("HPEXPIRETIME", "b:k", "FIELDS", 1, 499) == [later_ms]
         assert link.command("HPERSIST", "b:k", "FIELDS", 1, 499) == [1]
+
+
+def test_maintenance_needs_only_one_reachable_port(make_cluster, tmp_path, monkeypatch, capfd):
+    cluster, connect = make_cluster(patient=True), Link._connect_to
+    cluster.output("bucket", "set", "jobs", "conflicts=none")
+    forwarded = cluster.address().replace("127.0.0.1", "localhost")
+
+    def connect_only_to_forwarded(link, address):
+        if address != forwarded:
+            raise Unavailable("no route")
+        return connect(link, address)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Link, "_connect_to", connect_only_to_forwarded)
+        for command in (["repair"], ["compact"], ["backup", str(tmp_path / "backups"), "--keep=1"]):
+            assert run([*command, "--node", forwarded, "--json"]) == 0
+            assert list(json.loads(capfd.readouterr().out)["nodes"]) == ["n1", "n2", "n3"]
+    assert run(["backup", "verify", str(tmp_path / "backups")]) == 0

@@ -453,6 +453,10 @@ SCAN_RECORDS_PER_OPERATION: Final = 64
 # Backups.
 BACKUP_BYTES_PER_S_MAX: Final = 256 * MIB
 """How fast a node reads its part of a backup."""
+RELAYED_WORDS_MAX: Final = 6
+"""The most words of a command that KV.RELAY passes to another member."""
+RELAYED_WORD_BYTES_MAX: Final = 4 * KIB
+"""The longest of those words."""
 BACKUP_FREE_FRACTION_MIN: Final = 0.05
 """The fraction of the target disk that a backup leaves free. It exceeds a node's minimum, as both may use one disk."""
 BACKUP_DRAIN_MS_MAX: Final = 1_000

@@ -20,6 +20,7 @@ from quorate.interface.reports.command_log import CommandLog
 from quorate.metadata.contents import ClusterMetadata, to_value
 from quorate.metadata.placement.create import create_ring
 from quorate.node.admin.reports.activity_survey import ActivityReports
+from quorate.node.admin.reports.relay import CommandRelay
 from quorate.node.node import Node
 from quorate.values.requests import PutRequest
 from quorate_testing.fuzz.faults import Faults
@@ -87,6 +88,7 @@ class World:
                 ports, founding=self.founding, own=machine.own, newborn=False, new_cluster=machine.starts == 1
             )
             ActivityReports(node.coordinator, CommandLog(), lambda _: NodeHistory([], [], None))
+            CommandRelay(node.coordinator, lambda _, reply: reply(b""))
             transport.attach(node)
             node.start(lambda: None)
 

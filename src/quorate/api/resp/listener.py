@@ -35,6 +35,7 @@ from quorate.data.database import Database
 from quorate.interface.backups.backups import Backups
 from quorate.interface.notifications.messages import Changed
 from quorate.interface.notifications.protocol import SUBSCRIBES, TRACKS
+from quorate.interface.relay import Relay
 from quorate.interface.reports.activity import Activity
 from quorate.interface.reports.command_log import CommandLog
 from quorate.interface.reports.compaction import Compactions
@@ -132,6 +133,7 @@ class RespListener:
         self.key_counts = KeyCounts(store, clock, scheduler)
         self.activity: Activity | None = None  # The sources of KV.TOP and INFO. Both are None in tests.
         self.measures: Measures | None = None
+        self.relay: Relay | None = None
         self.connections_made = self.commands_per_s = self._commands_before = 0
         self._flush_due: list[Client] = []
         self._closed = self._sweep_was_late = False

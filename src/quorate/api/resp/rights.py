@@ -115,6 +115,7 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     "kv.repair": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
     "kv.compact": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
     "kv.backup": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
+    "kv.relay": lambda arguments: Need.ADMIN if arguments[3].upper() == b"STATUS" else Need.ACTION,
     "kv.restore": _second(dict.fromkeys((b"STAGED", b"RECORDS", b"ROWS", b"CHECK"), Need.ADMIN), Need.ACTION),
 }
 """The rights that each command without key arguments needs."""

@@ -54,7 +54,7 @@ class PasswordRefused(CallerError):
 class Link:
     """A connection to the first node in `addresses` ("host:port,…") that answers. Raises `Unavailable` if none does.
 
-    With `patience_ms`, it retries connecting and each command for that long.
+    With `patience_ms`, it retries connecting and each command for that long. `prefix` precedes each command.
     """
 
     def __init__(
@@ -63,7 +63,9 @@ class Link:
         password: str | None = None,
         reply_timeout_s: float = REPLY_TIMEOUT_S,
         patience_ms: float | None = None,
+        prefix: tuple[str, ...] = (),
     ) -> None:
+        self._prefix = prefix
         self._choose(addresses)
         self._password = password
         self._reply_timeout_s = reply_timeout_s
@@ -83,7 +85,7 @@ class Link:
 
         If the connection is lost first, it raises `OutcomeUnknown` for a `write`, and `Unavailable` otherwise.
         """
-        return self._patiently(lambda: self._exchange(arguments, write))
+        return self._patiently(lambda: self._exchange((*self._prefix, *arguments), write))
 
     def _patiently(self, attempt: Callable[[], Any]) -> Any:
         """Return the result of `attempt`, and retry it within the time limit while it raises `Unavailable`."""
@@ -205,9 +207,25 @@ class Cluster(NamedTuple):
         with self.link() as link:
             return link.document(*arguments, write=write)
 
-    def at(self, member: dict[str, Any]) -> Cluster:
-        """Return the same cluster, reached through `member` only."""
-        return self._replace(node=member["client_address"])
+    def at(self, member: dict[str, Any]) -> MemberRoute:
+        """Return the way to `member`: its own address, unless `member_routes` has marked it as relayed."""
+        if member.get("relayed"):
+            return MemberRoute(self, ("KV.RELAY", member["name"]))
+        return MemberRoute(self._replace(node=member["client_address"]))
+
+
+class MemberRoute(NamedTuple):
+    """How a command reaches one member: it connects to `entry`, and begins each request with `prefix`."""
+
+    entry: Cluster
+    prefix: tuple[str, ...] = ()
+
+    def link(self, reply_timeout_s: float = REPLY_TIMEOUT_S) -> Link:
+        return Link(*self.entry, reply_timeout_s, prefix=self.prefix)
+
+    def document(self, *arguments: bytes | str | int) -> Any:
+        with self.link() as link:
+            return link.document(*arguments)
 
     def job(self, start: Sequence[bytes | str], running: Container[str]) -> Iterator[dict[str, Any]]:
         """Send `start`, and yield the states of that job until one is not `running`. The node paces its replies."""

@@ -25,6 +25,7 @@ from quorate.base.plain_text import printable
 from quorate.cli.common.options import json_option
 from quorate.cli.connections.cluster_link import pause
 from quorate.cli.connections.link import Cluster, node_options
+from quorate.cli.connections.member_routes import routed_members
 from quorate.cli.exit_codes import ERROR, NOT_PRUNED, OK, UNAVAILABLE, NotFound
 from quorate.cli.import_export.s3 import PathOrS3, temporary_folder, transfer_bar
 from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text
@@ -129,7 +130,7 @@ def create_command(
     """
     began, backup_id = time.monotonic(), time.strftime(ID_FORMAT, time.gmtime())
     path = str(folder.absolute() if isinstance(folder, Path) else folder)
-    members = everyone = cluster.document("KV.RING")["members"]
+    members = everyone = routed_members(cluster)
     if region is not None:
         members = [member for member in members if member.get("region", "") == region]
         if not members:

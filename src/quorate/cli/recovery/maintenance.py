@@ -16,7 +16,8 @@ import click
 from quorate.base.errors import CallerError, Forbidden, QuorateError, Unavailable
 from quorate.cli.common.options import bucket_bytes
 from quorate.cli.connections.bucket_names import warn_if_unknown
-from quorate.cli.connections.link import Cluster, node_options
+from quorate.cli.connections.link import Cluster, MemberRoute, node_options
+from quorate.cli.connections.member_routes import routed_members
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
 from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text
 
@@ -32,7 +33,7 @@ def repair_command(bucket: str | None, cluster: Cluster, as_json: bool) -> int:
     Safe to run repeatedly, under load. Exits with 5 if a node was unreachable or did not finish.
     """
     arguments = [bucket_bytes(bucket)] if bucket is not None else []
-    members = cluster.document("KV.RING")["members"]
+    members = routed_members(cluster)
     began = time.monotonic()
     passes: dict[str, dict[str, Any]] = {}
     with progress_bar(len(members)) as show_bar:
@@ -118,7 +119,7 @@ def compact_command(names: tuple[str, ...], cluster: Cluster, as_json: bool) -> 
     Nodes do this automatically when it is worth the cost. Tombstones stay until `grace` has passed. Safe to run
     repeatedly, under load. Exits with 5 if a node was unreachable.
     """
-    members = {member["name"]: member for member in cluster.document("KV.RING")["members"]}
+    members = {member["name"]: member for member in routed_members(cluster)}
     if unknown := [name for name in names if name not in members]:
         raise CallerError(f"no member is named {unknown[0]!r}. `quorate members` lists them")
     chosen = list(dict.fromkeys(names or members))
@@ -136,7 +137,7 @@ def compact_command(names: tuple[str, ...], cluster: Cluster, as_json: bool) -> 
     return OK if states == {"done"} else ERROR if "failed" in states else UNAVAILABLE
 
 
-def _compaction(node: Cluster) -> Iterator[dict[str, Any]]:
+def _compaction(node: MemberRoute) -> Iterator[dict[str, Any]]:
     try:
         yield from node.job(["KV.COMPACT", "START"], ["compacting"])
     except Forbidden:

@@ -24,6 +24,8 @@ OPERATORS = {
     ("KV.INDEX", "DROP", "carts", "price"),
     ("KV.MEMBERS",),
     ("KV.PLAN", '{"kind": "leave", "node": "n1"}'),
+    ("KV.RELAY", "n2", "KV.REPAIR", "START"),
+    ("KV.RELAY", "n2", "KV.REPAIR", "STATUS"),
     ("KV.REPAIR", "START"),
     ("KV.REPAIR", "STATUS"),
     ("KV.RESTORE", "BEGIN", "1"),

@@ -37,6 +37,8 @@ def node() -> Iterator[Callable[..., ScriptedNode]]:
                     {"name": f"n{place}", "client_address": address} for place, address in enumerate(addresses, 1)
                 ]
                 return bulk({"members": members})
+            if command[0] == b"KV.RELAY":
+                return b"-UNKNOWN n2 did not answer\r\n"
             if command[1] == b"START":
                 asked = 0
             asked += 1

@@ -8,6 +8,8 @@ from msgspec import Meta
 
 from quorate.base.limits import (
     MIB,
+    RELAYED_WORD_BYTES_MAX,
+    RELAYED_WORDS_MAX,
 )
 from quorate.base.ranges import (
     Bucket,
@@ -102,3 +104,20 @@ class CountAsk(PeerMessage, frozen=True, tag=114):
     only the `conflicts=none` keys, as a check."""
 
     replies = (CountReply,)
+
+
+class RelayReply(PeerReply, frozen=True, tag=254):
+    reply: Annotated[bytes, Meta(max_length=REPORT_BYTES_MAX)]
+    """The command's reply, encoded for the client."""
+
+
+class RelayAsk(PeerMessage, frozen=True, tag=253):
+    """Asks a member to run an operator's command. It needs `LEVEL_0_12`."""
+
+    id: Count
+    command: Annotated[
+        list[Annotated[bytes, Meta(max_length=RELAYED_WORD_BYTES_MAX)]],
+        Meta(min_length=2, max_length=RELAYED_WORDS_MAX),
+    ]
+
+    replies = (RelayReply,)

@@ -13,9 +13,10 @@ from quorate.api.resp.commands.native import (
     kv,
     member_changes,
     queries,
+    relay,
     transact,
     users,
 )
 
-_MODULES = (kv, exports, transact, queries, admin, bucket_epochs, backup, member_changes, users)
+_MODULES = (kv, exports, transact, queries, admin, bucket_epochs, backup, relay, member_changes, users)
 COMMANDS = [command for module in _MODULES for command in module.COMMANDS]

@@ -13,6 +13,7 @@ from quorate.api.arguments import Convert, integer
 from quorate.api.resp import first_release, replies
 from quorate.api.resp.call import Call
 from quorate.api.resp.command import ADMIN, CONNECTION, READ, Command, direct
+from quorate.api.resp.commands.native.requester import Requester
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import INTEGER_MAX, NO_LIMIT, flag, parse_options, time_limit
 from quorate.base.errors import CallerError
@@ -114,7 +115,7 @@ def _properties(connection: RespConnection, bucket: bytes, arguments: list[bytes
     call.run(protection.check_properties(call, bucket, changes), change)
 
 
-def kv_repair(connection: RespConnection, arguments: list[bytes]) -> None:
+def kv_repair(connection: Requester, arguments: list[bytes]) -> None:
     """KV.REPAIR START [bucket] begins a pass of anti-entropy on this node, and KV.REPAIR STATUS shows its progress."""
     action = arguments[1].upper()
     bucket = arguments[2] if len(arguments) == 3 else b""
@@ -123,9 +124,9 @@ def kv_repair(connection: RespConnection, arguments: list[bytes]) -> None:
     if len(arguments) == 3:
         check_bucket_name(bucket)
     if action == b"START":
-        connection.store.repair(bucket, connection.pending_reply().tell)
+        connection.server.store.repair(bucket, connection.pending_reply().tell)
     else:
-        connection.store.repair_status(connection.pending_reply().tell)
+        connection.server.store.repair_status(connection.pending_reply().tell)
 
 
 def kv_level(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -159,7 +160,7 @@ PROGRESS_MS: Final = 200.0
 """During a compaction, KV.COMPACT STATUS delays its reply by this long, so that clients can poll in a loop."""
 
 
-def kv_compact(connection: RespConnection, arguments: list[bytes]) -> None:
+def kv_compact(connection: Requester, arguments: list[bytes]) -> None:
     """KV.COMPACT START | STATUS. START begins a compaction of this node's store, and both return its progress."""
     action, compactions = arguments[1].upper(), connection.server.compactions
     if action not in (b"START", b"STATUS"):

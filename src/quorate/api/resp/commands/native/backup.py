@@ -14,6 +14,7 @@ from quorate.api.arguments import content_type, integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call
 from quorate.api.resp.command import ADMIN, Command
+from quorate.api.resp.commands.native.requester import Requester
 from quorate.api.resp.connection import RespConnection
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -40,7 +41,7 @@ ID_BYTES_MAX: Final = 16
 HOLD_MAX_MS: Final = 60_000
 
 
-def kv_backup(connection: RespConnection, arguments: list[bytes]) -> None:
+def kv_backup(connection: Requester, arguments: list[bytes]) -> None:
     """KV.BACKUP START folder id [FULL] [REGION] | STATUS | DONE id | PAUSE stage | PRUNE folder keep [id]"""
     backups = _backups(connection)
     match [arguments[1].upper(), *arguments[2:]]:
@@ -104,7 +105,7 @@ def _source(word: bytes) -> Source:
         raise CallerError("KV.RESTORE MERGE takes WRITABLE, REGISTERS or OWN-REGISTERS, and then records") from None
 
 
-def _backups(connection: RespConnection) -> Backups:
+def _backups(connection: Requester) -> Backups:
     if connection.server.backups is None:
         raise CallerError("this node keeps its data in memory, so there is nothing to copy; use `quorate export`")
     return connection.server.backups

@@ -1,0 +1,63 @@
+"""KV.RELAY, with which `quorate backup`, `repair` and `compact` reach all members through one forwarded port.
+
+The node that receives it checks the rights and writes the audit log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from quorate.api.resp import replies
+from quorate.api.resp.command import ADMIN, Command
+from quorate.api.resp.commands.native import admin, backup
+from quorate.api.resp.commands.native.requester import AdminReply
+from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.listener import RespListener
+from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
+from quorate.base.limits import RELAYED_WORD_BYTES_MAX, RELAYED_WORDS_MAX
+from quorate.interface.store import Admin
+
+_HANDLERS: Final = {b"KV.BACKUP": backup.kv_backup, b"KV.COMPACT": admin.kv_compact, b"KV.REPAIR": admin.kv_repair}
+_WORDS_MAX: Final = {one.name.upper().encode(): one.arguments_max for one in (*admin.COMMANDS, *backup.COMMANDS)}
+
+
+def kv_relay(connection: RespConnection, arguments: list[bytes]) -> None:
+    """KV.RELAY member command argument … runs the command on that member, and returns its reply."""
+    relay = connection.server.relay
+    if relay is None:
+        raise CallerError("this server has no other members")
+    if max(map(len, arguments)) > RELAYED_WORD_BYTES_MAX:
+        raise CallerError(f"a relayed argument has at most {RELAYED_WORD_BYTES_MAX} bytes")
+    pending = connection.pending_reply()
+    relay.send(arguments[1].decode(errors="replace"), arguments[2:], pending.unless_failed(pending.fill))
+
+
+def run_relayed(server: RespListener, command: list[bytes], reply: Callable[[bytes], None]) -> None:
+    """Run a relayed command on this node, and pass its encoded reply to `reply`."""
+    name = command[0].upper()
+    try:
+        if name not in _HANDLERS or len(command) > _WORDS_MAX[name]:
+            raise CallerError("KV.RELAY takes KV.BACKUP, KV.COMPACT or KV.REPAIR, with that command's arguments")
+        _HANDLERS[name](_RelayingMember(server, reply), command)
+    except CallerError as error:
+        reply(replies.caller_error(error))
+
+
+class _RelayingMember(NamedTuple):
+    """Implements `Requester`."""
+
+    server: RespListener
+    reply: Callable[[bytes], None]
+
+    def pending_reply(self) -> AdminReply:
+        return self
+
+    def tell(self, result: Admin | Failure) -> None:
+        self.reply(replies.failure(result) if isinstance(result, Failure) else replies.json(result.document))
+
+
+COMMANDS = [
+    Command("kv.relay", kv_relay, 4, 2 + RELAYED_WORDS_MAX, "Run maintenance on another member", ADMIN, group="kv"),
+]

@@ -1,0 +1,20 @@
+"""What the commands that KV.RELAY can carry need from their sender, which is a connection or another member."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from quorate.api.resp.listener import RespListener
+from quorate.base.failure import Failure
+from quorate.interface.store import Admin
+
+
+class AdminReply(Protocol):
+    def tell(self, result: Admin | Failure) -> None: ...
+
+
+class Requester(Protocol):
+    @property
+    def server(self) -> RespListener: ...
+
+    def pending_reply(self) -> AdminReply: ...

@@ -1,0 +1,42 @@
+"""Carries operators' commands and their replies between members, so that one reachable client port is enough."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_12
+from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
+from quorate.dynamo.gossip.answers import Wait, answer, run, serve
+from quorate.net.messages import Status
+from quorate.node.admin.reports.messages import RelayAsk, RelayReply
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+
+
+class CommandRelay(Component):
+    """Implements `interface.relay.Relay`. `execute(command, reply)` runs a command on this node."""
+
+    def __init__(self, node: NodeContext, execute: Callable[[list[bytes], Callable[[bytes], None]], None]) -> None:
+        super().__init__(node)
+        self._execute = execute
+        serve(self._peers, RelayAsk, self._answer)
+
+    def send(self, name: str, command: list[bytes], reply: Callable[[bytes | Failure], None]) -> None:
+        number = next((member.number for member in self._view.ring.members if member.name == name), None)
+        if number is None:
+            reply(Failure("caller", "no member has this name. `quorate members` lists them"))
+        elif number == self._ports.number:
+            self._execute(command, reply)
+        elif self._view.level < LEVEL_0_12:
+            reply(Failure("caller", f"relaying needs feature level {LEVEL_0_12}. Run `quorate level raise`"))
+        else:
+            run(self._ask(number, name, command), reply)
+
+    async def _ask(self, number: int, name: str, command: list[bytes]) -> bytes | Failure:
+        found = await answer(self._peers, number, lambda id: RelayAsk(id, command), REQUEST_TIMEOUT_MAX_MS)
+        return Failure("unknown", f"{name} did not answer") if found is None else found.reply
+
+    async def _answer(self, ask: RelayAsk) -> RelayReply:
+        return RelayReply(ask.id, Status.OK, await Wait[bytes](partial(self._execute, ask.command)))
