@@ -177,16 +177,19 @@ def test_the_time_of_the_last_good_backup_survives_a_restart(make_cluster: MakeC
     assert b"Check the job" in cluster.output("status")
 
 
-def test_functions_and_the_ttls_of_fields_come_back(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_settings_functions_and_the_ttls_of_fields_come_back(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster, later_ms = make_cluster(1, patient=True), 4 * 10**12
     assert cluster.cli("bucket", "set", "b", "conflicts=none").returncode == 0
     with Link(cluster.address()) as link:
         link.command("FUNCTION", "LOAD", "#!lua name=shop\nredis.register_function('seven', function() return 7 end)")
+        link.command("CONFIG", "SET", "as_redis", "yes", "notify-keyspace-events", "KEA")
         link.command("HSETEX", "b:k", "PXAT", later_ms, "FIELDS", 500, *[number // 2 for number in range(1_000)])
     assert backup(cluster, tmp_path / "backup")[0] == 0
     other = make_cluster(1, patient=True)
     assert other.cli("restore", str(tmp_path / "backup")).returncode == 0
     with Link(other.address()) as link:
+        assert link.command("CONFIG", "GET", "as_redis")[1] == b"yes"
+        assert link.command("CONFIG", "GET", "notify-keyspace-events")[1] == b"AKE"
         assert link.command("FCALL", "seven", 0) == 7
         assert link.command("HPEXPIRETIME", "b:k", "FIELDS", 1, 499) == [later_ms]
         assert link.command("HPERSIST", "b:k", "FIELDS", 1, 499) == [1]

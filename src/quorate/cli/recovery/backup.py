@@ -9,6 +9,7 @@ Multi-key transactions pause while the nodes copy their stores, so that a backup
 from __future__ import annotations
 
 import difflib
+import shutil
 import threading
 import time
 from collections.abc import Iterator
@@ -32,7 +33,7 @@ from quorate.cli.output.tables import progress_bar, show_document, show_table, s
 from quorate.interface.backups.backups import ID_FORMAT, KEEP_MAX
 from quorate.interface.backups.coverage import straddles_conversion, uncovered_partitions
 from quorate.metadata.plans.region_changes import buckets_elsewhere
-from quorate.server.backups.in_s3 import S3Archive
+from quorate.server.backups.in_s3 import S3Archive, drop_spare_parts
 from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import Archive, Backup, Folder, chosen_backup, decode_metadata, read_existing, verify
 
@@ -328,8 +329,11 @@ def verify_command(folder: Path | ObjectStore, backup_id: str | None, as_json: b
 
 
 @contextmanager
-def verified_backup(place: Path | ObjectStore, backup_id: str | None) -> Iterator[Backup]:
-    """Yield the backup `backup_id`, or the latest, after verifying it. One in S3 is downloaded for that long."""
+def verified_backup(place: Path | ObjectStore, backup_id: str | None, needs_all: bool = True) -> Iterator[Backup]:
+    """Yield the backup `backup_id`, or the latest, after verifying it. One in S3 is downloaded for that long.
+
+    Without `needs_all`, spare parts are left out if there is no room for them.
+    """
     if isinstance(place, Path):
         backup = chosen_backup(place, backup_id)
         _verify(backup)
@@ -338,6 +342,8 @@ def verified_backup(place: Path | ObjectStore, backup_id: str | None) -> Iterato
     archive = S3Archive(place)
     backup = chosen_backup(archive, backup_id)
     with temporary_folder() as folder:
+        if not needs_all:
+            drop_spare_parts(backup, shutil.disk_usage(folder).free)
         with transfer_bar(backup.size_bytes, "downloaded") as on_bytes:
             archive.download(backup, folder, on_bytes)
         _verify(backup)

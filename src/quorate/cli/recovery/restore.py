@@ -58,6 +58,7 @@ from quorate.cli.recovery.restored_properties import (
     restore_users,
     set_after_swap,
 )
+from quorate.cli.recovery.restored_settings import restore_settings
 from quorate.cli.recovery.write_hold import buckets_to_hold, present_conflicts, writes_held
 from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.data.tables.table import DESCRIPTION_KEY
@@ -101,7 +102,7 @@ CONCURRENCY: Final = 8
 def restore_command(
     folder: Path | ObjectStore, backup_id: str | None, bucket: str | None, new_name: str | None, **options: Any
 ) -> None:
-    """Load a backup from SRC into a running cluster of any size, with its bucket properties and users.
+    """Load a backup from SRC into a running cluster of any size, with its settings and users.
 
     SRC is a folder or s3://BUCKET/PREFIX that `quorate backup` has written to. If each node has written to its own
     disk, copy these folders into one first. A backup in S3 is first downloaded to the temporary folder (TMPDIR). Until
@@ -123,7 +124,7 @@ def restore_command(
     target = bucket_bytes(new_name) if new_name is not None else source
     if target.startswith(BUCKET_PREFIX) and not source.startswith(BUCKET_PREFIX):
         raise click.UsageError("--as names a DynamoDB table, but --bucket does not. A table can hold only items")
-    with verified_backup(folder, backup_id) as backup:
+    with verified_backup(folder, backup_id, needs_all=False) as backup:
         _Restore(backup, source, target, **options).run()
 
 
@@ -164,16 +165,21 @@ class _Restore:
             with cluster.link() as link:
                 adds_users = empty and not source if self.users is None else self.users
                 added = restore_users(backup.users, link) if adds_users else []
-                has_users = bool(link.document("KV.USERS"))
+                present_users = link.document("KV.USERS")
             loader = self._replace() if self.replace else self._load()
         self.whole.check_result(loader.displaced)
         set_after_swap(later, cluster)
         if not self.replace:
             renew_streams(loader.tables, cluster)
         self.left_out.report()
-        if empty or self.replace or self.hold_writes:
-            restore_read_only(backed_up.buckets, source, target, cluster)
-        result = {"id": backup.id, **loader.document(), "users": added, "has_users": has_users}
+        applies = bool(empty or self.replace or self.hold_writes)
+        restore_read_only(backed_up.buckets, source, target, cluster, applies)
+        if not source:
+            with cluster.link(patience_ms=REQUEST_TIMEOUT_MAX_MS) as link:
+                restore_settings(backed_up, link, applies)
+            if skipped := ", ".join(sorted(backup.users.keys() - present_users)):
+                click.echo(printable(f"users not restored: {skipped}. --users adds them"), err=True)
+        result = {"id": backup.id, **loader.document(), "users": added, "has_users": bool(present_users)}
         result["seconds"] = round(time.monotonic() - began, 1)
         show_document(result, self.as_json, partial(_print, not source))
         loader.check_sizes("so they are missing")
@@ -234,9 +240,9 @@ class _Restore:
         if not (empty or self.merge or self.replace):
             what = f"bucket {target.decode(errors='replace')}" if target else "the cluster"
             raise CallerError(
-                f"{what} holds data already. To load old values beside it, add --bucket BUCKET --as NAME. To continue "
-                "a restore that was interrupted, add --merge --hold-writes. To fill in only what is missing, add "
-                "--merge. To return to the backup, add --replace"
+                f"{what} holds data already. To load old values beside it, add --bucket BUCKET --as NAME. To fill in "
+                "only what is missing, add --merge. To return to the backup, or to finish an interrupted restore, add "
+                "--replace"
             )
         states = self._begin(target) if self.merge else []
         self.left_out = LeftOut(backup.newest.cluster(), states[0] if states else {}, resumes)
@@ -297,9 +303,7 @@ class _Restore:
     def _how_to_continue(self) -> str:
         if self.merge:  # Do not suggest --hold-writes here: it would also load the buckets that this merge left out.
             return "To continue, run the same command again"
-        if self.backup.traces:
-            return "To start again, run the same command with --replace"
-        return "To continue, run the same command with --merge --hold-writes --accept-revived-keys"
+        return "To finish the restore, run the same command with --replace"
 
 
 class _Loader:

@@ -102,12 +102,15 @@ def set_after_swap(later: Mapping[bytes, BucketSettings], cluster: Cluster) -> N
             _set(bucket, settings, True, link)
 
 
-def restore_read_only(table: BucketTable, source: bytes, target: bytes, cluster: Cluster) -> None:
-    """Restore the `read_only` property. This is the last step, because it would refuse the restore's own writes."""
+def restore_read_only(table: BucketTable, source: bytes, target: bytes, cluster: Cluster, applies: bool) -> None:
+    """Set `read_only` if `applies`, or else report it. This follows the load, whose writes it would refuse."""
     for bucket, settings in table.buckets.items():
         if settings.read_only and source in (b"", bucket):
             with ClusterLink(*cluster) as link:
-                changed(link, ["KV.BUCKET", target or bucket, "read_only=true"], patient=True)
+                if applies:
+                    changed(link, ["KV.BUCKET", target or bucket, "read_only=true"], patient=True)
+                elif not link.question("KV.BUCKET", target or bucket).get("read_only"):
+                    click.echo(f"bucket {printable(target or bucket)}: read_only=true was not set", err=True)
 
 
 def _affects_keys(settings: BucketSettings, present: Mapping[str, Any]) -> bool:

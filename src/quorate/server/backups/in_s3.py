@@ -16,7 +16,9 @@ import contextlib
 import logging
 import re
 import shutil
+import threading
 from collections.abc import Callable, Collection, Iterable
+from concurrent.futures import CancelledError, ThreadPoolExecutor, as_completed
 from functools import cached_property
 from pathlib import Path
 from typing import Final
@@ -30,6 +32,7 @@ from quorate.server.backups.parts import Backup, Part, StoredFile, folder_of, go
 from quorate.server.backups.writer import BackupFailed, Writer, backups_before
 from quorate.server.directory.json_files import DOCUMENT_BYTES_MAX, decode_as, encode_document, failing_as
 
+_DOWNLOADS_IN_FLIGHT: Final = 8
 _PART: Final = re.compile(r"(\w+)/([^/]+)\.json")
 _FILE_NAME: Final = re.compile(r"\w[\w.-]*")
 
@@ -92,11 +95,27 @@ class S3Archive:
         if shutil.disk_usage(folder).free < needed:
             raise CallerError(f"the backup needs {needed // MIB:,} MiB of temporary space in {folder.parent}. {advice}")
         backup.path = folder
-        with failing_as(CallerError, f"cannot write to {folder.parent}", advice):
-            for node, part in backup.parts.items():
-                for file in part.files:
-                    with contextlib.suppress(FileNotFoundError):  # The file stays empty, so it counts as damaged.
-                        self.store.download(_file_name(node, file), backup.store_of(node) / file.name, on_bytes)
+        lock, ended = threading.Lock(), threading.Event()
+
+        def on_piece(size: int) -> None:
+            if ended.is_set():
+                raise CancelledError
+            with lock:
+                on_bytes(size)
+
+        def fetch(node: str, file: StoredFile) -> None:
+            with contextlib.suppress(FileNotFoundError):  # The file stays empty, so it counts as damaged.
+                self.store.download(_file_name(node, file), backup.store_of(node) / file.name, on_piece)
+
+        pool = ThreadPoolExecutor(_DOWNLOADS_IN_FLIGHT)
+        try:
+            downloads = [pool.submit(fetch, node, file) for node, part in backup.parts.items() for file in part.files]
+            with failing_as(CallerError, f"cannot write to {folder.parent}", advice):
+                for download in as_completed(downloads):
+                    download.result()
+        finally:
+            ended.set()  # After an error or Ctrl-C, the other downloads stop at their next piece.
+            pool.shutdown(cancel_futures=True)
 
     def require_cluster(self, cluster_id: str) -> None:
         if others := ", ".join({name.partition("/")[0] for name, _ in self.store.sizes("cluster")} - {cluster_id}):
@@ -163,6 +182,16 @@ class S3PartWriter(Writer[ObjectStore]):
 
     def _discard(self) -> None:
         """Leave the files to the next backup, because an upload of their list may succeed after it has timed out."""
+
+
+def drop_spare_parts(backup: Backup, room_bytes: int) -> None:
+    """Leave out parts, largest first, until `backup` fits. The others must still have every acknowledged write."""
+    for node in sorted(backup.parts, key=lambda node: -backup.parts[node].size_bytes):
+        if backup.size_bytes <= room_bytes or backup.uncovered()[0]:
+            return
+        rest = replace(backup, parts={name: part for name, part in backup.parts.items() if name != node})
+        if not rest.uncovered()[0] and rest.newest.cluster().ring.version == backup.newest.cluster().ring.version:
+            backup.exclude(node, "TMPDIR has no room for it")
 
 
 def _part_name(backup_id: str, folder: str) -> str:

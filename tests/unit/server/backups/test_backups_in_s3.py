@@ -11,7 +11,7 @@ from obstore.store import MemoryStore
 from quorate.base.errors import CallerError, StartupError, Unavailable
 from quorate.cli.main import run
 from quorate.cli.recovery.backup import _listed
-from quorate.server.backups.in_s3 import S3Archive
+from quorate.server.backups.in_s3 import S3Archive, drop_spare_parts
 from quorate.server.backups.object_store import ObjectStore, _translated
 from quorate.server.backups.parts import chosen_backup, verify
 from quorate.server.backups.writer import BackupFailed
@@ -222,3 +222,15 @@ def test_an_unreachable_node_or_service_is_not_reported_as_a_good_backup(monkeyp
     assert run(["backup", "verify", "s3://bucket"]) == 1
     with held_port() as port:
         assert run(["backup", "s3://bucket", "--node", f"127.0.0.1:{port}"]) == 1
+
+
+def test_only_spare_parts_are_left_out_for_lack_of_room(store, tmp_path):
+    for number in (1, 2, 3):
+        node = Node(tmp_path, number, 3)
+        node.s3 = store
+        node.back_up(FIRST)
+        node.engine.close()
+    backup = S3Archive(store).read(FIRST)
+    for room_bytes, parts in ((backup.size_bytes, 3), (backup.size_bytes - 1, 2), (0, 2)):
+        drop_spare_parts(backup, room_bytes)
+        assert (len(backup.parts), backup.uncovered()[0]) == (parts, 0)

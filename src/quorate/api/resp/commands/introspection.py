@@ -21,7 +21,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.data.glob import compile_glob, matches
 from quorate.interface.reports.command_log import ENTRIES_MAX, CommandLog
-from quorate.interface.store import Store
+from quorate.metadata.redis_settings import ALL_CLASSES
 from quorate.values.key_summary import summary_of
 
 _PATTERN_BYTES_MAX = 256
@@ -34,7 +34,6 @@ _KEYSPACE_EVENTS: Final = "notify-keyspace-events"
 _THRESHOLD: Final = "slowlog-log-slower-than"
 _LENGTH: Final = "slowlog-max-len"
 _AS_REDIS: Final = "as_redis"
-_ALL_CLASSES: Final = "g$lshzxetd"
 _SWITCHES: Final = {"yes": True, "true": True, "no": False, "false": False}
 _NO_EVICTION: Final = "give keys or buckets a TTL instead. Data lives on disk, and there is no eviction"
 _ALWAYS_SAVED: Final = "use `quorate backup` for snapshots. Every write is already stored on disk"
@@ -130,7 +129,7 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
     known = {
         **{name.encode(): value.encode() for name, value in server.settings().items()},
         **{name.encode(): b"%d" % value for name, value in _log_settings(server.command_log).items()},
-        _KEYSPACE_EVENTS.encode(): _shown_classes(server.store),
+        _KEYSPACE_EVENTS.encode(): server.store.notifications.settings.shown_events.encode(),
         _AS_REDIS.encode(): b"yes" if server.as_redis else b"no",
         **{name.encode(): value.encode() for name, (value, _) in _FIXED.items()},
         b"databases": b"%d" % DATABASES,
@@ -226,10 +225,10 @@ def _shared_settings(changes: dict[str, str]) -> dict[str, object]:
     letters, switch = changes.pop(_KEYSPACE_EVENTS, None), changes.pop(_AS_REDIS, None)
     shared: dict[str, object] = {}
     if letters is not None:
-        letters = letters.replace("A", _ALL_CLASSES)
-        if set(letters) - set(_ALL_CLASSES + "KE"):
-            raise CallerError(f"Invalid event class character. Use 'A{_ALL_CLASSES}KE'; n and m are not supported")
-        shared["events"] = "".join([letter for letter in _ALL_CLASSES + "KE" if letter in letters])
+        letters = letters.replace("A", ALL_CLASSES)
+        if set(letters) - set(ALL_CLASSES + "KE"):
+            raise CallerError(f"Invalid event class character. Use 'A{ALL_CLASSES}KE'; n and m are not supported")
+        shared["events"] = "".join([letter for letter in ALL_CLASSES + "KE" if letter in letters])
     if switch is not None:
         if switch.lower() not in _SWITCHES:
             raise CallerError(f"{_AS_REDIS} takes yes or no")
@@ -237,10 +236,6 @@ def _shared_settings(changes: dict[str, str]) -> dict[str, object]:
     if shared and changes:
         raise CallerError(f"{_KEYSPACE_EVENTS} and {_AS_REDIS} apply to all nodes; set them in a command of their own")
     return shared
-
-
-def _shown_classes(store: Store) -> bytes:
-    return store.notifications.settings.events.replace(_ALL_CLASSES, "A").encode()
 
 
 def wait(connection: RespConnection, arguments: list[bytes]) -> None:

@@ -1,0 +1,32 @@
+"""Applies the cluster-wide settings of a backup. `restored_properties` applies those of buckets, and the users."""
+
+from __future__ import annotations
+
+import shlex
+
+import click
+
+from quorate.base.errors import CallerError
+from quorate.base.plain_text import printable
+from quorate.cli.connections.link import Link
+from quorate.metadata.contents import ClusterMetadata
+
+
+def restore_settings(metadata: ClusterMetadata, link: Link, applies: bool) -> None:
+    """If `applies`, set what the backup has set and this cluster has not. Name every setting that is left out."""
+    for name, value, default in (
+        ("as_redis", "yes" if metadata.redis.as_redis else "no", "no"),
+        ("notify-keyspace-events", metadata.redis.shown_events, ""),
+    ):
+        if value == default or (present := link.command("CONFIG", "GET", name)[1].decode()) == value:
+            continue
+        if not applies or present != default:
+            advice = f"To take the backup's value: CONFIG SET {name} {shlex.quote(value)}"
+            click.echo(printable(f"{name}: not changed. {advice}"), err=True)
+            continue
+        try:
+            link.command("CONFIG", "SET", name, value, write=True)
+        except CallerError as error:
+            click.echo(printable(f"{name}={value} was not set: {error}"), err=True)
+    if metadata.first_release_names:
+        click.echo("Not restored: `default:x` as another name of the key `x`, for clients of 0.1.0", err=True)

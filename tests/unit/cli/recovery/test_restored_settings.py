@@ -1,0 +1,51 @@
+"""A restore applies every setting of the cluster, or names it."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+from msgspec.structs import replace
+
+from quorate.cli.recovery.restored_settings import restore_settings
+from quorate.dynamo.ring.buckets import BucketSettings, BucketTable
+from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.redis_settings import RedisSettings
+from quorate.metadata.users import User
+from quorate.values.indexes.declarations import Index
+from tests.unit.server.backups.backup_nodes import metadata
+
+RESTORED = {
+    ClusterMetadata: "buckets users used_indexes used_redis",
+    RedisSettings: "as_redis events",
+    BucketTable: "defaults buckets",
+    BucketSettings: "n r w conflicts ttl durability strict regions read_only placement",
+    User: "read write admin passwords",
+    Index: "name field type attributes is_feed",
+}
+EXEMPT = {
+    ClusterMetadata: {
+        "ring past secrets raised_level": "The new cluster has its own.",
+        "former used_switching last_conversion": "They describe changes of the old cluster.",
+        "used_bucket_epochs migration": "They decide how the backup's records are read.",
+        "from_first_release": "Only an upgrade sets it. The restore names it.",
+    },
+    BucketTable: {"copies": "It follows the number of hosts.", "converts": "It describes a running change."},
+    Index: {"id": "The index is built again."},
+}
+
+
+@pytest.mark.parametrize("kind", RESTORED)
+def test_every_field_of_the_metadata_is_restored_or_exempt(kind):
+    assert set(kind.__struct_fields__) == set(" ".join([RESTORED[kind], *EXEMPT.get(kind, {})]).split())
+
+
+@pytest.mark.parametrize(
+    ("present", "applies", "is_set", "is_named"),
+    [(b"", True, True, False), (b"", False, False, True), (b"gK", True, False, True), (b"xE", False, False, False)],
+)
+def test_a_differing_setting_is_applied_or_named(present, applies, is_set, is_named, capsys):
+    link = Mock(command=Mock(return_value=[b"notify-keyspace-events", present]))
+    restore_settings(replace(metadata(), used_redis=RedisSettings(events="xE")), link, applies)
+    assert (link.command.call_args.args == ("CONFIG", "SET", "notify-keyspace-events", "xE")) == is_set
+    assert ("xE" in capsys.readouterr().err) == is_named
