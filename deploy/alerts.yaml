@@ -41,6 +41,24 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not respond"
 
+      - alert: QuorateMemberNotScraped
+        expr: |
+          count by (job, peer) (quorate_peer_up)
+            unless on (job, peer) label_replace(quorate_build_info, "peer", "$1", "node", "(.+)")
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Prometheus has no metrics of the member {{ $labels.peer }}"
+
+      - alert: QuorateClusterNotScraped
+        expr: absent(up{job="quorate"} == 1)
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Prometheus reaches no node"
+
       - alert: QuorateNodeRefusesWrites
         expr: quorate_up == 0
         for: 2m
@@ -111,20 +129,20 @@ groups:
 
       # Disks
       - alert: QuorateDiskSpaceLow
-        expr: quorate_disk_free_fraction < 0.2
+        expr: quorate_disk_writable_fraction < 0.15 or quorate_disk_free_fraction < 0.2
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free"
+          summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is left for writes"
 
       - alert: QuorateDiskAlmostFull
-        expr: quorate_disk_free_fraction < 0.05
+        expr: quorate_disk_writable_fraction < 0.03 or quorate_disk_free_fraction < 0.05
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free; at 2% it refuses writes"
+          summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is left for writes"
 
       - alert: QuorateStoreDamaged
         expr: quorate_store_damaged > 0 or time() - quorate_store_rebuilt_seconds < 3600
@@ -148,6 +166,14 @@ groups:
           severity: warning
         annotations:
           summary: "The last good backup is {{ $value | humanizeDuration }} old"
+
+      - alert: QuorateBackupMissing
+        expr: count by (job) (quorate_build_info{engine="rocksdb"}) unless on (job) quorate_last_backup_seconds
+        for: 26h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cluster has never had a good backup"
 
       # Replicas
       - alert: QuorateHintsStay

@@ -47,6 +47,7 @@ class Facts(msgspec.Struct, frozen=True):
     """When the certificate for connections between nodes expires, in Unix seconds."""
     store_rebuilt_s: float | None = None
     """When this process last rebuilt a damaged store, in seconds since 1970."""
+    disk_writable_fraction: float | None = None
 
 
 Sample = tuple[tuple[str, ...], Any]
@@ -293,6 +294,8 @@ SERIES: tuple[Series, ...] = (
            _one(lambda facts: facts.report["disk_wait_s"])),
     _counted("quorate_cold_reads_total", "cold_reads", "Reads that ran in threads, because the disk is slow."),
     _reported("quorate_disk_free_fraction", "disk_free_fraction", "Free share of the file system."),
+    _gauge("quorate_disk_writable_fraction", "Share of the file system that can still fill before writes are refused.",
+           lambda facts: facts.disk_writable_fraction),
     _gauge("quorate_last_backup_seconds",
            "When the last good backup began, in seconds since 1970; absent before the first. Survives restarts.",
            lambda facts: facts.report.get("last_backup_s")),

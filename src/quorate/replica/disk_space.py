@@ -33,7 +33,8 @@ DELETES_SHARE: Final = 0.01
 log = logging.getLogger("quorate.storage")
 
 
-def keep_reserve(read_only_mode: ReadOnlyMode, room: Room, free_fraction_min: float) -> None:
+def keep_reserve(read_only_mode: ReadOnlyMode, room: Room, free_fraction_min: float) -> float:
+    """Enter or leave read-only mode. Returns the share of the disk that can still fill before new data is refused."""
     slack_bytes = min(SLACK_BYTES, room.disk_bytes // 16)
     reserve_bytes = room.needed_bytes + slack_bytes
     wanted_bytes = max(reserve_bytes, free_fraction_min * room.disk_bytes) + 2 * slack_bytes
@@ -52,6 +53,7 @@ def keep_reserve(read_only_mode: ReadOnlyMode, room: Room, free_fraction_min: fl
             and not read_only_mode.no_growth
         ):
             log.info("the disk has enough free space again; accepting writes")
+    return max(0.0, room.free_bytes - wanted_bytes) / max(1, room.disk_bytes)
 
 
 class DiskWatch:
@@ -65,6 +67,7 @@ class DiskWatch:
         self._read_only_mode = read_only_mode
         self._on_failed = on_failed
         ports.tasks.add("disk-space", self.check, RESERVE_CHECK_INTERVAL_MS)
+        self.writable_fraction: float | None = None
         self.measure_room: Callable[[], Room] | None = None
         """Returns the free space and the reserve; None if the engine needs no reserve. Set it before starting."""
 
@@ -80,7 +83,7 @@ class DiskWatch:
             with contextlib.suppress(StorageError):  # If the disk has failed, the next check reports it.
                 room = self.measure_room()
                 shared = replace(room, needed_bytes=room.needed_bytes * self._workers_on_disk())
-                keep_reserve(self._read_only_mode, shared, minimum)
+                self.writable_fraction = keep_reserve(self._read_only_mode, shared, minimum)
         return CHECK_INTERVAL_MS if self.measure_room is None else RESERVE_CHECK_INTERVAL_MS
 
     def _workers_on_disk(self) -> int:

@@ -16,103 +16,78 @@ A node whose store is damaged stops, has it rebuilt, and starts again in the sam
 """
 
 from __future__ import annotations
-from collections.abc import Callable
-from contextlib import closing
-from dataclasses import dataclass
-from dataclasses import field
-from functools import partial
-from pathlib import Path
-from quorate import __version__
-from quorate._compiled import BUILD
-from quorate._platform import allow_open_files
-from quorate._platform import memory_bytes
-from quorate._process import settle_allocator
-from quorate._process import settle_garbage_collector
-from quorate.adapters.metrics import Facts
-from quorate.adapters.metrics import Metrics
-from quorate.adapters.runtime.system import LoopScheduler
-from quorate.adapters.runtime.system import SystemClock
-from quorate.adapters.runtime.system import SystemRng
-from quorate.adapters.storage.failures import damaged_store
-from quorate.adapters.transport.tcp import TcpTransport
-from quorate.api.http_server import HttpServer
-from quorate.api.resp import first_release
-from quorate.api.resp.commands.native.relay import run_relayed
-from quorate.api.resp.server import RespServer
-from quorate.base.errors import DamagedBlock
-from quorate.base.errors import DamagedStore
-from quorate.base.errors import QuorateError
-from quorate.base.errors import StartupError
-from quorate.base.errors import StorageError
-from quorate.base.feature_level import FEATURE_LEVEL_MIN
-from quorate.base.limits import CLIENT_CONNECTIONS_MAX
-from quorate.base.limits import CLOCK_CHECK_INTERVAL_MS
-from quorate.base.limits import HTTP_CONNECTIONS_MAX
-from quorate.base.limits import PEER_CONNECTIONS_MAX
-from quorate.base.node_ports import Ports
-from quorate.base.options import NodeOptions
-from quorate.base.ports import Clock
-from quorate.base.ports import Engine
-from quorate.base.tasks import Tasks
-from quorate.compat.rings import migrate_ledger
-from quorate.dashboard.assets import load_assets
-from quorate.metadata.contents import of_value
-from quorate.metadata.contents import read_ring
-from quorate.metadata.plans.losses import listed
-from quorate.net.handshake import Identity as PeerIdentity
-from quorate.node.admin.reports.relay import CommandRelay
-from quorate.node.messages import CODEC
-from quorate.node.node import Node
-from quorate.server.backups.service import BackupService
-from quorate.server.cluster.identity import establish
-from quorate.server.cluster.identity import identify
-from quorate.server.cluster.identity import refuse_retired
-from quorate.server.cluster.joining import check_membership
-from quorate.server.cluster.joining import wait_to_be_joined
-from quorate.server.cluster.ring_followers import RingCopy
-from quorate.server.cluster.ring_followers import SecretsInUse
-from quorate.server.cluster.ring_followers import credentials_of
-from quorate.server.cluster.upgrading import upgrade_directory
-from quorate.server.configuration import NodeConfiguration
-from quorate.server.configuration import cache_bytes
-from quorate.server.directory.data_directory import DataDirectory
-from quorate.server.directory.data_directory import Retirement
-from quorate.server.directory.data_directory import keep_private
-from quorate.server.directory.data_directory import refuse_newer
-from quorate.server.directory.data_directory import workers_on_host
-from quorate.server.network.certificates import ClientTls
-from quorate.server.network.certificates import PeerCertificate
-from quorate.server.network.certificates import peer_tls
-from quorate.server.network.client_ports import BACKLOG
-from quorate.server.network.client_ports import Port
-from quorate.server.network.client_ports import bind
-from quorate.server.network.client_ports import drain
-from quorate.server.network.client_ports import open_port
-from quorate.server.network.client_ports import wind_down
-from quorate.server.network.logins import make_logins
-from quorate.server.runtime.compactor import Compactor
-from quorate.server.runtime.compactor import follow_backlog
-from quorate.server.runtime.output import EventWriter
-from quorate.server.runtime.output import log_as
-from quorate.server.runtime.recorder import LoopLag
-from quorate.server.runtime.recorder import Recorder
-from quorate.server.runtime.stopping import unless_stopped
-from quorate.server.runtime.stopping import watch_stop
-from quorate.server.runtime.supervision import Supervision
-from quorate.server.runtime.watched_node import WatchedNode
-from quorate.server.runtime.watched_node import wait_for_peers
-from quorate.server.settings.own_addresses import settle_addresses
-from quorate.server.settings.reloading import Reloading
-from typing import Any
-from typing import TYPE_CHECKING
-from typing import cast
+
 import asyncio
 import gc
 import logging
 import os
 import socket
 import time
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, cast
+
 import uvloop
+
+from quorate import __version__
+from quorate._compiled import BUILD
+from quorate._platform import allow_open_files, memory_bytes
+from quorate._process import settle_allocator, settle_garbage_collector
+from quorate.adapters.metrics import Facts, Metrics
+from quorate.adapters.runtime.system import LoopScheduler, SystemClock, SystemRng
+from quorate.adapters.storage.failures import damaged_store
+from quorate.adapters.transport.tcp import TcpTransport
+from quorate.api.http_server import HttpServer
+from quorate.api.resp import first_release
+from quorate.api.resp.commands.native.relay import run_relayed
+from quorate.api.resp.server import RespServer
+from quorate.base.errors import DamagedBlock, DamagedStore, QuorateError, StartupError, StorageError
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
+from quorate.base.limits import (
+    CLIENT_CONNECTIONS_MAX,
+    CLOCK_CHECK_INTERVAL_MS,
+    HTTP_CONNECTIONS_MAX,
+    PEER_CONNECTIONS_MAX,
+)
+from quorate.base.node_ports import Ports
+from quorate.base.options import NodeOptions
+from quorate.base.ports import Clock, Engine
+from quorate.base.tasks import Tasks
+from quorate.compat.rings import migrate_ledger
+from quorate.dashboard.assets import load_assets
+from quorate.metadata.contents import of_value, read_ring
+from quorate.metadata.plans.losses import listed
+from quorate.net.handshake import Identity as PeerIdentity
+from quorate.node.admin.reports.relay import CommandRelay
+from quorate.node.messages import CODEC
+from quorate.node.node import Node
+from quorate.server.backups.service import BackupService
+from quorate.server.cluster.identity import establish, identify, refuse_retired
+from quorate.server.cluster.joining import check_membership, wait_to_be_joined
+from quorate.server.cluster.ring_followers import RingCopy, SecretsInUse, credentials_of
+from quorate.server.cluster.upgrading import upgrade_directory
+from quorate.server.configuration import NodeConfiguration, cache_bytes
+from quorate.server.directory.data_directory import (
+    DataDirectory,
+    Retirement,
+    keep_private,
+    refuse_newer,
+    workers_on_host,
+)
+from quorate.server.network.certificates import ClientTls, PeerCertificate, peer_tls
+from quorate.server.network.client_ports import BACKLOG, Port, bind, drain, open_port, wind_down
+from quorate.server.network.logins import make_logins
+from quorate.server.runtime.compactor import Compactor, follow_backlog
+from quorate.server.runtime.output import EventWriter, log_as
+from quorate.server.runtime.recorder import LoopLag, Recorder
+from quorate.server.runtime.stopping import unless_stopped, watch_stop
+from quorate.server.runtime.supervision import Supervision
+from quorate.server.runtime.watched_node import WatchedNode, wait_for_peers
+from quorate.server.settings.own_addresses import settle_addresses
+from quorate.server.settings.reloading import Reloading
 
 if TYPE_CHECKING:
     from quorate.adapters.storage.rocksdb import RocksDbEngine
@@ -465,6 +440,7 @@ class NodeProcess:
                 "cluster_id": identity.cluster_id,
             },
             disk_bytes=None if self._compactor is None else self._compactor.usage.disk_bytes,
+            disk_writable_fraction=node.disk_watch.writable_fraction,
             compactions=0 if self._compactor is None else self._compactor.compactions,
             certificate_expires_s=None if self._tls is None else self._tls.certificate.expires_s,
             peer_certificate_expires_s=None if peer_valid_s is None else peer_valid_s[1],

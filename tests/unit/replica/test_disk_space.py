@@ -28,7 +28,7 @@ NEARLY_FULL = Room(GIB, 500 * MIB, 400 * MIB)
 )
 def test_the_reserve_follows_the_store_and_not_the_disk(room: Room, takes: str) -> None:
     read_only_mode = ReadOnlyMode()
-    keep_reserve(read_only_mode, room, 0.02)
+    assert (keep_reserve(read_only_mode, room, 0.02) > 0) == (takes == "all")
     assert ("nothing" if read_only_mode.reason else "deletes" if read_only_mode.no_growth else "all") == takes
     assert not read_only_mode.broken
     keep_reserve(read_only_mode, Room(room.disk_bytes, room.disk_bytes, 0), 0.02)

@@ -163,3 +163,49 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: quorate}
             exp_annotations: {summary: The last good backup is 1d 3h 0m 0s old}
+
+  - name: The first good backup is made after 28 hours.
+    interval: 4m
+    input_series:
+      - {series: 'quorate_build_info{job="quorate", instance="a", engine="rocksdb"}', values: 1x450}
+      - {series: 'quorate_last_backup_seconds{job="quorate", instance="a"}', values: _x420 100800x30}
+    alert_rule_test:
+      - {alertname: QuorateBackupMissing, eval_time: 25h}
+      - alertname: QuorateBackupMissing
+        eval_time: 27h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate}
+            exp_annotations: {summary: The cluster has never had a good backup}
+      - {alertname: QuorateBackupMissing, eval_time: 29h}
+
+  - name: Prometheus does not discover n3, and later no node at all.
+    interval: 1m
+    input_series:
+      - {series: 'up{job="quorate", instance="a"}', values: 1x20}
+      - {series: 'quorate_build_info{job="quorate", instance="b", node="n2"}', values: 1x20}
+      - {series: 'quorate_peer_up{job="quorate", instance="a", peer="n2"}', values: 1x20}
+      - {series: 'quorate_peer_up{job="quorate", instance="a", peer="n3"}', values: 0x20}
+    alert_rule_test:
+      - alertname: QuorateMemberNotScraped
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, peer: n3}
+            exp_annotations: {summary: Prometheus has no metrics of the member n3}
+      - {alertname: QuorateClusterNotScraped, eval_time: 15m}
+      - alertname: QuorateClusterNotScraped
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: Prometheus reaches no node}
+
+  - name: The store's reserve takes most of the free space of a small disk.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_disk_free_fraction{job="quorate", instance="a"}', values: 0.25x5}
+      - {series: 'quorate_disk_writable_fraction{job="quorate", instance="a"}', values: 0.02x5}
+    alert_rule_test:
+      - alertname: QuorateDiskAlmostFull
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate, instance: a}
+            exp_annotations: {summary: 2% of the disk of a is left for writes}

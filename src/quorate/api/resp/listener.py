@@ -106,12 +106,11 @@ class RespListener:
         self.commands, self.store = self.command_table(), store
         self.first_release_names, self.presumed_release = first_release_names, first_release.UNKNOWN
         self.backups = backups  # None if the store is in memory.
-        self.clock = clock
+        self.clock, self.scheduler = clock, scheduler
         self.memory = memory or ClientMemory(clock)
         self.logins = logins or Logins(clock, scheduler, password, Audit(scheduler, store.count))
         self.logins.on_change.append(self._renew_logins)
-        self.value_bytes_max = value_bytes_max
-        self.connections_max = connections_max
+        self.value_bytes_max, self.connections_max = value_bytes_max, connections_max
         self.timeouts = timeouts or Timeouts()
         self.started_ms = self.now_ms = clock.monotonic_ms()  # Updated by each sweep, which is enough for time limits.
         self.topology = Topology(store)
@@ -127,7 +126,6 @@ class RespListener:
         self.compactions: Compactions | None = None  # None if the store is in memory.
         self.settings: Callable[[], Mapping[str, str]] = dict  # Returns the settings that CONFIG SET can change.
         self.change_settings: Callable[[Mapping[str, str]], None] = lambda changes: None  # Applies CONFIG SET.
-        self.scheduler = scheduler
         self.command_log = CommandLog()
         self.counts_at_reset: dict[str, float] = {}  # INFO subtracts these after CONFIG RESETSTAT.
         self.key_counts = KeyCounts(store, clock, scheduler)

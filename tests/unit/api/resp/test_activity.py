@@ -142,3 +142,11 @@ def test_config_set_of_eviction_says_what_to_use_instead():
         refusal = client.call("CONFIG", "SET", name, value)
         assert "TTL" in refusal and "no eviction" in refusal
     assert client.call("CONFIG", "SET", "maxmemory", "0", "maxmemory-policy", "noeviction") == b"OK"
+
+
+@pytest.mark.parametrize("words", [("SET", "k", "v"), ("LPUSH", "k", "v"), ("INCR", "k")])
+def test_each_write_at_a_leader_is_timed_once(words) -> None:
+    clients = Clients(3)
+    for node in (1, 2, 3):
+        clients.client(node).call(*words)
+    assert sum(node.measures.put_latency.count for node in clients.cluster.nodes.values()) == 3

@@ -32,7 +32,8 @@ class WaitingRequest:
         self._parts = parts
         self.request = request
         self.w = w
-        self.ends_ms = parts.ports.clock.monotonic_ms() + timeout_ms
+        self.arrived_ms = parts.ports.clock.monotonic_ms()
+        self.ends_ms = self.arrived_ms + timeout_ms
         self.reply = reply
         self.outcome: Any = ()
         self.begun = False

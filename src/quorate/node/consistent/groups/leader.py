@@ -63,7 +63,10 @@ class Reply:
 
 def answer(node: NodeContext, one: WaitingRequest) -> None:
     if not one.answered:  # It may have timed out during its round.
-        (node.load.measures.puts if isinstance(one.request, PutRequest) else node.load.measures.gets)["ok"] += 1
+        measures, is_put = node.load.measures, isinstance(one.request, PutRequest)
+        (measures.puts if is_put else measures.gets)["ok"] += 1
+        histogram = measures.put_latency if is_put else measures.get_latency
+        histogram.record(node.ports.clock.monotonic_ms() - one.arrived_ms)
         one.answer(one.outcome)
 
 
