@@ -296,3 +296,18 @@ def test_fields_keep_their_ttls(shared_cluster: Cluster, start_redis: StartRedis
     assert run_import(f"redis://127.0.0.1:{port}/0")[0] == 0
     assert target.hpexpiretime("tokens:eve", "phone", "laptop") == [4_000_000_000_123, -1]
     target.delete("tokens:eve")
+
+
+def test_function_libraries_arrive_or_are_reported(
+    shared_cluster: Cluster, start_redis: StartRedis, run_import: Import
+) -> None:
+    (redis, port), copy = start_redis(), client_of(shared_cluster)
+    library = "#!lua name={}\nredis.register_function('{}', function() return {} end)".format
+    for version in (1, 2):
+        redis.function_load(library("shop", "price", version), replace=True)
+        code, result = run_import(f"redis://127.0.0.1:{port}")
+        assert (code, result["libraries"], copy.fcall("price", 0)) == (0, 1, version)
+    copy.function_load(library("ours", "taken", 1))
+    redis.function_load(library("theirs", "taken", 2))
+    code, result = run_import(f"redis://127.0.0.1:{port}")
+    assert (code, list(result["rejected_libraries"]), copy.fcall("taken", 0)) == (1, ["theirs"], 1)

@@ -68,6 +68,19 @@ class Copier:
             self.check_source()  # Check before deleting: the keys may be missing because Redis has evicted them.
         return sum(self._patiently(gone, partial(_ask_each, self.target, b"DEL")).values())
 
+    def libraries(self) -> dict[bytes, bytes]:
+        """Return the code of each function library of Redis, by name. Raises `Forbidden`."""
+        try:
+            listed = self._once(partial(self.shard.server.call, b"FUNCTION", b"LIST", b"WITHCODE"))
+        except KeyRefused:  # Redis before version 7 has no functions.
+            return {}
+        described = [dict(zip(one[::2], one[1::2], strict=True)) for one in listed]
+        return {one[b"library_name"]: one[b"library_code"] for one in described}
+
+    def load_library(self, code: bytes) -> None:
+        """Add a library to Quorate, or replace the one of its name. Raises `KeyRefused` and `Forbidden`."""
+        self._once(partial(self.target.call, b"FUNCTION", b"LOAD", b"REPLACE", code))
+
     def check_source(self) -> None:
         """Raise an error if Redis is evicting keys, or has lost its primary (see `Health.check`)."""
         self._once(partial(self.shard.health.check, self.shard.server))

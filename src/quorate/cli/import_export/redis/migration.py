@@ -21,7 +21,7 @@ from typing import IO
 import click
 import msgspec
 
-from quorate.base.errors import CallerError, PeerError, Unavailable
+from quorate.base.errors import CallerError, Forbidden, PeerError, Unavailable
 from quorate.base.plain_text import printable_line
 from quorate.cli.connections.link import CONNECT_TIMEOUT_S
 from quorate.cli.connections.tls import encrypted
@@ -38,7 +38,7 @@ from quorate.cli.import_export.journal import (
     writing_journal,
 )
 from quorate.cli.import_export.redis.copier import Copier
-from quorate.cli.import_export.redis.servers import RESHARDED, RESTARTED, Command, Server
+from quorate.cli.import_export.redis.servers import RESHARDED, RESTARTED, Command, KeyRefused, Server
 from quorate.cli.import_export.redis.source import Shard, Source, wait_for_primary
 from quorate.cli.output.json_values import key_fields
 from quorate.cli.output.tables import progress_bar
@@ -105,6 +105,10 @@ class Result(msgspec.Struct):
     seconds: float = 0
     other_databases: list[int] = []
     """Databases with keys that were left out, because the URL names one."""
+    libraries: int = 0
+    """The number of function libraries that were copied."""
+    rejected_libraries: dict[str, str] = {}
+    """The reason for each library that was not."""
 
 
 def import_redis(url: str, tls: RedisTls, settings: Settings, as_json: bool) -> int:
@@ -132,7 +136,7 @@ def import_redis(url: str, tls: RedisTls, settings: Settings, as_json: bool) -> 
     elif rejects_path.is_file():
         rejects_path.unlink()
     _summarise(result, migration.examples, as_json)
-    return ERROR if result.rejected else OK
+    return ERROR if result.rejected or result.rejected_libraries else OK
 
 
 async def _cluster_id(settings: Settings) -> str:
@@ -189,7 +193,25 @@ class _Migration:
         for shard in shards:
             self._copiers[shard].check_source()
         self._check_databases(shards)
+        self._copy_libraries()
         return self._result
+
+    def _copy_libraries(self) -> None:
+        database = self._source.database or 0
+        primaries = [copier for shard, copier in self._copiers.items() if shard.database == database]
+        try:
+            found = [copier.libraries() for copier in primaries]
+        except Forbidden as error:  # A user with only the rights to read keys can still import those.
+            click.echo(f"warning: function libraries were not copied: {printable_line(str(error))}", err=True)
+            return
+        for name, code in {name: code for own in found for name, code in own.items()}.items():
+            try:
+                if any(own.get(name, code) != code for own in found):
+                    raise KeyRefused("the primaries have different versions of it. Load the same one on all")
+                primaries[0].load_library(code)
+                self._result.libraries += 1
+            except (KeyRefused, Forbidden) as error:
+                self._result.rejected_libraries[printable_line(name)] = printable_line(str(error))
 
     def _check_databases(self, copied: list[Shard]) -> None:
         missed = self._source.used_databases() - {(shard.address, shard.database) for shard in copied}
@@ -255,6 +277,10 @@ def _summarise(result: Result, examples: list[str], as_json: bool) -> None:
         f"compared {result.compared} keys with Redis after {result.seconds:.1f} s: {result.compared - result.rejected} "
         f"are equal ({result.updated} were copied again, and {result.deleted} others were deleted)"
     )
+    if result.libraries:
+        click.echo(f"copied {result.libraries} function libraries")
+    for name, why in result.rejected_libraries.items():
+        click.echo(f"the function library {name} was not copied: {why}", err=True)
     if result.rejected:
         click.echo(
             "\n".join([f"{result.rejected} keys differ. {result.rejects_file} lists them:", *examples]), err=True
