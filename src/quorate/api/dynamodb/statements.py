@@ -142,11 +142,11 @@ async def _select(call: Call, request: Document, statement: Statement) -> Docume
         parts = parts if start is None else _remaining(parts, indexes.place_of(table, index, start), reverse)
     meter, found, size, limit = Meter(request), list[Item](), 0, queries.limit_of(request)
     meter.include(table)
-    for part in [None] if parts is None else parts:
+    for part in [None] if parts is None else statement_keys.narrowed(table, index, statement.where, parts, reverse):
         if part is None:
             page = await queries.scan_page(call, table, index, start, limit)
         else:
-            page = await queries.query_page(call, table, index, *part, reverse, limit)
+            page = await queries.query_page(call, table, index, part.partition_key, part.places, reverse, limit)
         found += await queries.selected(call, request, clauses, page, table, index, meter)
         size, limit = size + page.size, limit - len(page.items)
         if page.full or size >= limits.PAGE_BYTES_MAX:

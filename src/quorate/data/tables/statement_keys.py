@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import product
 from math import prod
 from typing import Final, NamedTuple
@@ -15,6 +16,8 @@ from quorate.data.tables.values import Item, Value, comparable
 
 PARTITION_KEYS_MAX: Final = 50
 """DynamoDB's limit on the partition keys that one `SELECT` names."""
+_LISTED_KEYS_MAX: Final = 500
+"""Each listed sort key costs a query. With more than this, a statement reads from the lowest to the highest."""
 _WRONG_TYPE: Final = "Key attribute's data type should match its data type in table's schema"
 
 
@@ -23,6 +26,8 @@ class Query(NamedTuple):
 
     partition_key: Value
     places: KeyRange
+    equalities: dict[str, KeyCondition]
+    """The values of the partition key, and of the first attributes of the sort key if the clause fixes them."""
 
 
 def single_key(table: Table, where: Node | None) -> tuple[Item, Node | None] | None:
@@ -62,10 +67,44 @@ def queries_of(table: Table, index: Index | None, where: Node | None, descending
     for chosen in product(*choices):
         keys = {name: KeyCondition("=", [value]) for (name, _), value in zip(schema.partition, chosen, strict=True)}
         ranges = [range_of(table, index, keys | fixed | bound) for bound in bounds or [{}]]
-        start, stop = max([one.start for one in ranges]), min([one.stop for one in ranges if one.stop], default=b"")
-        if not stop or start < stop:
-            found.append(Query(chosen[0], KeyRange(ranges[0].prefix, start, stop)))
+        if places := _intersection(ranges):
+            found.append(Query(chosen[0], places, keys | fixed))
     return found[::-1] if descending else found
+
+
+def narrowed(
+    table: Table, index: Index | None, where: Node | None, queries: list[Query], reverse: bool
+) -> Iterator[Query]:
+    """Split each query into one for each sort key that the clause lists with `IN` or `OR`."""
+    for query in queries:
+        ranges = _listed_ranges(table, index, where, query.equalities)
+        if ranges is None:
+            yield query
+            continue
+        if len(ranges) * len(queries) > _LISTED_KEYS_MAX:
+            ranges = [KeyRange(ranges[0].prefix, ranges[0].start, ranges[-1].stop)]
+        for listed in reversed(ranges) if reverse else ranges:
+            if places := _intersection([query.places, listed]):
+                yield query._replace(places=places)
+
+
+def _listed_ranges(
+    table: Table, index: Index | None, where: Node | None, equalities: dict[str, KeyCondition]
+) -> list[KeyRange] | None:
+    """The range of each listed value of the next sort attribute, in order, or None if the clause lists none."""
+    name = next((name for name, _ in (index or table).schema.sort if name not in equalities), None)
+    if where is None or name is None or (values := _possible_values(where, name, equalities)) is None:
+        return None
+    ranges = set()
+    for value in values:
+        with suppress(TableError):  # A value that is no valid key matches no item.
+            ranges.add(range_of(table, index, equalities | {name: KeyCondition("=", [value])}))
+    return sorted(ranges)
+
+
+def _intersection(ranges: list[KeyRange]) -> KeyRange | None:
+    start, stop = max([one.start for one in ranges]), min([one.stop for one in ranges if one.stop], default=b"")
+    return KeyRange(ranges[0].prefix, start, stop) if not stop or start < stop else None
 
 
 def directions(schema: KeySchema, where: Node | None, order: Sequence[tuple[str, bool]]) -> tuple[bool, bool]:
@@ -108,14 +147,21 @@ def _sort_conditions(
     return fixed, []
 
 
-def _possible_values(node: Node, name: str) -> list[Value] | None:
-    """The only values of an attribute with which a condition can hold, or None if it does not list them."""
+def _possible_values(node: Node, name: str, given: dict[str, KeyCondition] | None = None) -> list[Value] | None:
+    """The only values of an attribute with which a condition can hold, or None if it does not list them.
+
+    Alternatives that contradict the `given` equalities add no values.
+    """
     assert isinstance(node, Call), "a condition is an operator or a function"
     if node.name in ("AND", "OR"):
-        listed = [values for operand in node.operands if (values := _possible_values(operand, name)) is not None]
+        listed = [values for operand in node.operands if (values := _possible_values(operand, name, given)) is not None]
         if node.name == "AND":
             return min(listed, key=len) if listed else None
         return [value for values in listed for value in values] if len(listed) == len(node.operands) else None
+    for other, (_, (value,)) in (given or {}).items():
+        allowed = _possible_values(node, other)
+        if allowed and not any(one.keys() == value.keys() and comparable(one) == comparable(value) for one in allowed):
+            return []
     constants = [operand.value for operand in node.operands if isinstance(operand, Constant)]
     compared = node.operands if node.name == "=" else node.operands[:1] if node.name == "IN" else ()
     return constants if Path((name,)) in compared and len(constants) == len(node.operands) - 1 else None

@@ -7,15 +7,18 @@ search reads only the few squares that cover its area.
 from __future__ import annotations
 
 from functools import partial
+from heapq import heappop, heappush, heappushpop
 from math import asin, cos, degrees, floor, isfinite, radians, sin, sqrt
 from typing import Final, NamedTuple, cast
 
 from quorate.base.errors import CallerError
-from quorate.data import slices
+from quorate.data import paged_reads, slices
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import elements, sorted_sets
+from quorate.data.types.sorted_sets import ranked
+from quorate.values.collections.members import Members
 from quorate.values.collections.sorted_sets import Entry, Place
 from quorate.values.elements.elements import SORTED_SET, value_of
 
@@ -27,6 +30,9 @@ _BITS: Final = 26
 """The precision of each coordinate in a geohash."""
 _BASE_32: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 _MEASURED_PER_STEP: Final = 512
+_SPLIT_ABOVE: Final = 32
+"""A search with a limit splits a square that has more members than this, and than its limit."""
+_SQUARES_PER_STEP: Final = 16
 IN_PLACE_NEEDS: Final = "storing a search in its own source needs"
 
 
@@ -133,12 +139,23 @@ async def search(session: Session, key: Key, how: Search) -> list[Hit]:
         if not found:
             raise CallerError("could not decode requested zset member")
         center = point_of(cast(float, value_of(found)))
+    ranges = _ranges(center, how.width, how.width if how.height is None else how.height)
+    find = _read_squares if how.limit is None or how.stops_early else _read_best_squares
+    hits = await slices.in_order(session, await find(session, members, how, center, ranges))
+    return (hits[::-1] if how.descending else hits)[: how.limit]
+
+
+def _between(low: int, high: int, limit: int = -1) -> sorted_sets.Between:
+    return sorted_sets.Between(Place(float(low), after=False), Place(float(high), after=False), limit=limit)
+
+
+async def _read_squares(
+    session: Session, members: Members, how: Search, center: Point, ranges: list[tuple[int, int]]
+) -> list[Hit]:
+    """Return all hits in these squares, or with ANY enough of them."""
     hits: list[Hit] = []
     count = how.limit if how.stops_early and how.limit is not None else -1
-    squares = [
-        sorted_sets.Between(Place(float(low), after=False), Place(float(high), after=False), limit=count)
-        for low, high in reversed(_ranges(center, how.width, how.width if how.height is None else how.height))
-    ]
+    squares = [_between(low, high, count) for low, high in reversed(ranges)]
     while squares and not 0 <= count <= len(hits):
         square = squares.pop()
         entries = await sorted_sets.entries_of(session, members, square)
@@ -148,8 +165,46 @@ async def search(session: Session, key: Key, how: Search) -> list[Hit]:
             await session.pause()
         for part in await slices.converted(session, entries, partial(_hits, how, center), _MEASURED_PER_STEP):
             hits += part
-    hits = await slices.in_order(session, hits)
-    return (hits[::-1] if how.descending else hits)[: how.limit]
+    return hits
+
+
+async def _read_best_squares(
+    session: Session, members: Members, how: Search, center: Point, ranges: list[tuple[int, int]]
+) -> list[Hit]:
+    """Return hits that include the nearest `how.limit`, or the farthest, by a best-first search of the quadtree."""
+    assert how.limit is not None
+    hits, scores, visited = list[Hit](), ranked(members), 0
+    queue: list[tuple[float, int, int]] = []  # Squares, by the lowest cost of a member: its distance, negated for DESC.
+    best: list[float] = []  # The lowest costs so far, negated, so that the heap begins with the highest.
+    while True:
+        for low, high in ranges:
+            nearest, farthest = _distance_bounds(center, low, high)
+            if 2 * nearest <= how.width + (how.height or 0):
+                heappush(queue, (-farthest if how.descending else nearest, low, high))
+        if not queue or (len(best) == how.limit and queue[0][0] > -best[0]):
+            return hits
+        _, low, high = heappop(queue)
+        size = len(await paged_reads.fetching(session.store, partial(_between(low, high).span, scores)))
+        ranges, quarter, visited = [], (high - low) // 4, visited + 1
+        if quarter and size > max(_SPLIT_ABOVE, how.limit):
+            ranges = [(start, start + quarter) for start in range(low, high, quarter)]
+        elif size:
+            for hit in await _read_squares(session, members, how, center, [(low, high)]):
+                hits.append(hit)
+                keep = heappush if len(best) < how.limit else heappushpop
+                keep(best, hit.distance if how.descending else -hit.distance)
+        if visited % _SQUARES_PER_STEP == 0:
+            await session.pause()
+
+
+def _distance_bounds(center: Point, low: int, high: int) -> tuple[float, float]:
+    """Return a lower and an upper bound for the distance from `center` to any point of a square."""
+    (west, south), (east, north) = point_of(low), point_of(high - 1)
+    middle = Point((west + east) / 2, (south + north) / 2)
+    # No point is farther from the middle than the way along its parallel and then a meridian. 1 m covers rounding.
+    radius = 1 + _EARTH_RADIUS_M * radians((east - west) * cos(radians(middle.latitude)) + north - south) / 2
+    away = distance(center, middle)
+    return away - radius, away + radius
 
 
 async def store(session: Session, target: Key, source: Key, how: Search, unit_m: float | None) -> int:

@@ -350,3 +350,20 @@ def test_statements_and_operations_on_items_leave_equal_tables_and_streams(seed:
     ]
     assert changes[0] == changes[1]
     assert {event for event, _, _ in changes[0]} == {"INSERT", "MODIFY", "REMOVE"}
+
+
+@pytest.mark.parametrize(
+    ("rest", "expected"),
+    [
+        ("WHERE pk = 'a' AND sk IN [2, 0, 2.0, 7, 'text']", "a0 a2"),
+        ("WHERE pk = 'a' AND sk IN [0, 2] AND sk > 0", "a2"),
+        ("WHERE (pk = 'a' AND sk = 2) OR (pk = 'b' AND sk = 1)", "a2 b1"),
+        ("WHERE (pk = 'a' AND sk = 2) OR pk = 'b'", "a2 b0 b1 b2"),
+        ("WHERE pk IN ['a', 'c'] AND sk IN [0, 1] ORDER BY pk, sk DESC", "a1 a0 c1 c0"),
+        (""". "global" WHERE g = 'x' AND r IN [0, -4]""", "b1 a0"),
+    ],
+)
+def test_a_select_reads_only_the_keys_that_it_lists(filled: TableCluster, rest: str, expected: str) -> None:
+    statement, items = f"SELECT pk, sk FROM things {rest}", [item(pk=pk, sk=int(sk)) for pk, sk in expected.split()]
+    assert filled.ask("ExecuteStatement", Statement=statement, Limit=len(items))["Items"] == items
+    assert run(filled, statement, Limit=1) == items

@@ -77,3 +77,21 @@ def test_another_client_is_answered_during_a_long_lcs():
     slow.send(("LCS", "a", "b", "LEN"))
     other.send(("PING",))
     assert other.replies() == [b"PONG", 2_000]
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("center", [(13, 52), (180, 84)])
+def test_a_search_with_a_count_measures_few_members_and_finds_the_best(center, monkeypatch):
+    client, random, measured, hits = Clients().client(), Random(1), [], geo._hits
+    places = [
+        ((center[0] + random.uniform(179, 181)) % 360 - 180, center[1] + random.uniform(-1, 1)) for _ in range(900)
+    ]
+    client.call("GEOADD", "map", *[part for n, place in enumerate(places + [center] * 40) for part in (*place, n)])
+    monkeypatch.setattr(geo, "_hits", lambda how, at, entries: measured.extend(entries) or hits(how, at, entries))
+    for area in ("BYRADIUS 60 km DESC", "BYBOX 20 90 km DESC", "BYBOX 2 300 km ASC", "BYRADIUS 30000 km ASC"):
+        search = ("GEOSEARCH", "map", "FROMLONLAT", *center, *area.split())
+        everything = client.call(*search)
+        for count in (50, 5):
+            measured.clear()
+            assert client.call(*search, "COUNT", count) == everything[:count]
+    assert len(measured) < 200
