@@ -8,11 +8,12 @@ from typing import Any
 import pytest
 
 from tests.oracle.episodes import shown
-from tests.oracle.known import CONDITIONAL, LINES
+from tests.oracle.known import CONDITIONAL, LINES, REDIS_8
 from tests.oracle.replies import Typed
 from tests.oracle.sides import QuorateSide, RedisProcess, Side
 
-pytestmark = [pytest.mark.foreign, pytest.mark.extended, pytest.mark.needs("redis-server")]
+REDIS = "redis-server-8"
+pytestmark = [pytest.mark.foreign, pytest.mark.extended, pytest.mark.needs(REDIS)]
 
 COMMANDS = 2_000
 WITHOUT_A_CHANGE = {b"LTRIM", b"PFMERGE", b"SETBIT", b"BITFIELD", b"BITOP"}
@@ -32,12 +33,9 @@ def events_of(writer: Side, subscriber: Side, *commands: list[bytes]) -> list[tu
 
 def agree(command: list[bytes], expected: list[Any], seen: list[Any]) -> bool:
     name = command[0].upper()
-    if name != b"XGROUP":  # Quorate does not report a consumer that a read or a claim creates.
-        expected = [event for event in expected if event[0] != b"xgroup-createconsumer"]
-    trims_own_entry = (
-        name == b"XADD" and seen == expected[:1] and bool({b"MINID", b"0"} & set(map(bytes.upper, command)))
-    )
-    return seen == expected or trims_own_entry or (name in WITHOUT_A_CHANGE and not (seen and expected))
+    if name != b"XGROUP":  # Redis 8 creates a consumer earlier: even for a read or a claim that finds nothing.
+        expected, seen = [[one for one in side if one[0] != b"xgroup-createconsumer"] for side in (expected, seen)]
+    return seen == expected or (name in WITHOUT_A_CHANGE and not (seen and expected))
 
 
 @pytest.mark.parametrize("how", ["always writable", "alone", "in MULTI"])
@@ -47,7 +45,7 @@ def test_commands_publish_the_events_of_redis(redis: RedisProcess, how: str, cap
     theirs = (redis.connect(3), redis.connect(3))
     for side in (ours, theirs[1]):
         events_of(side, side, [b"CONFIG", b"SET", b"notify-keyspace-events", b"EA"], [b"PSUBSCRIBE", b"__keyevent*"])
-    lines = LINES if how == "always writable" else LINES + CONDITIONAL
+    lines = LINES if how == "always writable" else [*LINES, *CONDITIONAL, *REDIS_8]
     names = set()
     for _ in range(COMMANDS):
         command = random.choice(lines).draw(random)

@@ -27,6 +27,9 @@ REMOVED: Final = b"-"
 the prefix of a type."""
 UNNAMED: Final = (b"unnamed",)
 """The effects of a write that has no event."""
+TRIMMED: Final = b"xtrim"
+CONSUMER_CREATED: Final = b"xgroup-createconsumer"
+"""A command notes these two effects itself, because its puts do not show them. Each is also the name of its event."""
 WRITES_MAX: Final = 1_024
 """A command on very many keys announces its writes in parts of this size."""
 
@@ -153,6 +156,10 @@ def _names(command: Sequence[bytes], effects: list[bytes]) -> list[bytes]:
         is_gone and any(one in on_removal for one in _REMOVALS)
     ):
         names.append(on_removal or _BY_EFFECT.get(removed[0], b""))
+    names += [one for one in effects if one in (TRIMMED, CONSUMER_CREATED)]
+    if command and command[0].lower() == b"hsetex":
+        has_ttl = any(word.upper() in (b"EX", b"PX", b"EXAT", b"PXAT") for word in command[2:4])
+        names = [b"hset", b"hexpire" if written else b"hdel"] if has_ttl else names
     if is_gone:
         names.append(DELETED)
     elif not written:
@@ -175,8 +182,6 @@ def _own_events(command: Sequence[bytes]) -> tuple[bytes, bytes]:
         at = 2 if name.startswith(b"b") else 1
         end = command[at + 1 + int(command[at])].lower()
         return b"", end[:1] + b"pop" if b"l" in name else b"zpop" + end
-    if name == b"xadd":
-        return name, b"xtrim"
     if name in (b"hexpire", b"hpexpire", b"hexpireat", b"hpexpireat", b"hgetex"):
         return b"hpersist" if command[2].upper() == b"PERSIST" else b"hexpire", b"hdel"
     if name == b"xgroup":

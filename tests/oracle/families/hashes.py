@@ -91,6 +91,7 @@ HSETEX key EX lifetime FIELDS 2 field value field number
 HSETEX key FNX PX lifetime_ms FIELDS 2 field value field value
 HSETEX key FXX EXAT field_unix FIELDS 1 field value
 HSETEX key KEEPTTL FIELDS 2 field value field value
+HSETEX key PXAT past FIELDS 1 field value
 HSETEX key FNX FXX FIELDS 1 field value
 HSETEX key FIELDS 2 field value field
 """

@@ -140,3 +140,20 @@ def test_the_setting_applies_to_all_nodes_and_is_checked() -> None:
     for wrong in ("notify-keyspace-events En", "notify-keyspace-events E slowlog-max-len 1", "as_redis maybe"):
         assert client.call(f"CONFIG SET {wrong}").word == "ERR"
     assert client.call("CONFIG GET notify-*")[1] == b"AKE"
+
+
+def test_commands_announce_their_side_effects() -> None:
+    cluster = Servers()
+    writer = cluster.client(1, "CONFIG SET notify-keyspace-events EA", "XGROUP CREATE s g 0 MKSTREAM")
+    listener = cluster.client(2, "PSUBSCRIBE __keyevent*")
+    for line, expected in [
+        ("HSETEX h FNX EX 100 FIELDS 1 a 1", "hset hexpire"),
+        ("HSETEX h PXAT 1 FIELDS 1 a 1", "hset hdel del"),
+        ("XADD s MAXLEN 0 * a 1", "xadd xtrim"),
+        ("XADD s MAXLEN 1 * a 1", "xadd"),
+        ("XADD s MAXLEN 1 * a 1", "xadd xtrim"),
+        ("XREADGROUP GROUP g worker STREAMS s >", "xgroup-createconsumer"),
+        ("XREADGROUP GROUP g worker STREAMS s 0", ""),
+    ]:
+        writer.call(line)
+        assert [event.split()[0] for event in listener.events()] == expected.split(), line

@@ -81,6 +81,7 @@ async def update(session: Session, key: Key, function: Function[T]) -> T:
         result, stream = await _run(inside, key, function)
         if changes := stream.changes():
             await elements.change(inside, key, changes)
+            inside.note(key, stream.effects)
         return result
 
     require_streams(session.database.store, [key])

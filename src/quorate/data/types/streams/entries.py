@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
+from quorate.data import events
 from quorate.data.types.streams.stored import ID_MAX, PART_MAX, STEP_ENTRIES_MAX, Head, Id, Stream, each
 
 _BLOCK: Final = 100
@@ -80,6 +81,8 @@ def trim(stream: Stream, how: Trim, added: Id | None = None) -> tuple[int, bool]
     count = min(excess, STEP_ENTRIES_MAX)
     for entry_id in [*stream.first_ids(count), *new][:count]:
         stream.set_entry(entry_id, None)
+    if count:
+        stream.effects.append(events.TRIMMED)
     return count, count < excess
 
 

@@ -10,6 +10,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from quorate.base.steps import Divided
+from quorate.data import events
 from quorate.data.types.streams.stored import (
     STEP_ENTRIES_MAX,
     UNKNOWN,
@@ -143,11 +144,15 @@ def _drop_pending(stream: Stream, group: bytes, consumer: bytes | None) -> Divid
 
 def _note_seen(stream: Stream, group: bytes, name: bytes) -> None:
     consumer = stream.consumer(group, name)
+    if consumer is None:
+        stream.effects.append(events.CONSUMER_CREATED)
     if consumer is None or stream.now_ms - consumer.seen_ms >= _SEEN_STEP_MS:
         stream.set_consumer(group, name, Consumer(stream.now_ms, UNKNOWN if consumer is None else consumer.active_ms))
 
 
 def _note_active(stream: Stream, group: bytes, name: bytes) -> None:
+    if stream.consumer(group, name) is None:
+        stream.effects.append(events.CONSUMER_CREATED)
     stream.set_consumer(group, name, Consumer(stream.now_ms, stream.now_ms))
 
 

@@ -99,6 +99,8 @@ class Stream:
     """Reads a stream, and collects changes to it. Single lookups see these changes, but ranges and counts do not."""
 
     def __init__(self, members: Members, now_ms: int) -> None:
+        self.effects: list[bytes] = []
+        """The effects for `data.events` that `changes` does not show."""
         self._members = members
         self._changed: dict[bytes, bytes | None] = {}
         self.now_ms = now_ms
