@@ -40,6 +40,8 @@ CONSTANTS: Final = (
     "quorate/adapters/storage/rocksdb_open.py",
     "quorate/adapters/storage/rocksdb_options.py",
     "quorate/api/resp/first_release.py",
+    "quorate/api/resp/peers/sentinel.py",
+    "quorate/api/resp/peers/subscriber_counts.py",
     "quorate/api/resp/scan_cursors.py",
     "quorate/api/resp/scripting/scripts.py",
     "quorate/api/resp/subscriptions.py",

@@ -17,6 +17,7 @@ from quorate.api.resp import first_release
 from quorate.api.resp.command import CommandTable
 from quorate.api.resp.key_counts import KeyCounts
 from quorate.api.resp.peers.sentinel import Sentinel
+from quorate.api.resp.peers.subscriber_counts import SubscriberCounts
 from quorate.api.resp.peers.topology import Topology
 from quorate.api.resp.pipeline import Pipeline
 from quorate.api.resp.scan_cursors import CURSOR_CHANNEL, ScanCursors
@@ -148,6 +149,9 @@ class RespListener:
         """Begin to receive what other nodes publish and announce."""
         self.tracking = Tracking(self.store, self.scheduler, cast(Any, self.connections))
         self.sentinel = Sentinel(self.store, self.topology, self.subscriptions, self.tasks, self._disconnect_clients)
+        self.subscriber_counts = SubscriberCounts(
+            self.store, self.clock, self.scheduler, self.subscriptions, lambda: self.as_redis
+        )
         self.announces = self.configured_as_redis = False
         self.store.on_published(self._on_published)
         self.store.notifications.attach(self)
@@ -249,9 +253,11 @@ class RespListener:
             connection.renew_login()
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> int:
-        """Send a message to the subscribers on all nodes. Returns the number of those on this node."""
+        """Send a message to the subscribers on all nodes. Counts those on this node, or with `as_redis` all."""
         self.store.publish(channel, message, sharded)
-        return self.subscriptions.deliver(channel, message, sharded)
+        return self.subscriptions.deliver(channel, message, sharded) + self.subscriber_counts.elsewhere(
+            channel, sharded
+        )
 
     def _on_published(self, channel: bytes, message: bytes, sharded: bool) -> None:
         if channel == CHANNEL and sharded:  # Subscribers must not see the scripts of other users.
@@ -290,4 +296,5 @@ class RespListener:
         for connection in list(self.connections.values()):
             if connection.overdue(now_ms):
                 connection.abort()
+        self.subscriber_counts.renew()
         return self.timeouts.sweep_ms

@@ -10,7 +10,7 @@ from quorate.api.resp.commands import ALL_COMMANDS, COMMANDS_BEFORE_AUTHENTICATI
 from quorate.api.resp.commands.refused import refusal
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
-from quorate.api.resp.peers import sentinel
+from quorate.api.resp.peers import sentinel, subscriber_counts
 from quorate.api.resp.pipeline import NO_KEYS, Ticket
 from quorate.api.resp.programs import ProgramRunner
 from quorate.api.resp.rights import ARGUMENT_BYTES_SHOWN, NEEDS
@@ -91,6 +91,8 @@ class RespServer(RespListener):
         if question == sentinel.PROBE:
             return self.sentinel.answer_probe()
         try:
+            if question[:1] == [subscriber_counts.UPDATE]:
+                return self.subscriber_counts.on_update(question[1:])
             return pubsub.answer(self, question) or clients.answer(self, question)
         except (CallerError, ValueError):
             return []  # The asking node has already checked its client's arguments.

@@ -8,6 +8,7 @@ As in Redis, a subscriber that falls too far behind is disconnected.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, Protocol
 
 from quorate.api.resp import replies
@@ -80,14 +81,36 @@ class Subscriber:
         return all(readable(account, kind, name) for kind, names in enumerate(self.names) for name in names)
 
 
-class Subscriptions:
+class Patterns:
+    """A set of patterns, which finds those that match a channel."""
+
     def __init__(self) -> None:
-        self.subscribers: tuple[dict[bytes, dict[Subscriber, None]], ...] = ({}, {}, {})
-        """The subscribers of each channel or pattern, indexed by kind."""
         self._prefixes: dict[bytes, bytes] = {}
         """The literal prefix of each pattern."""
         self._globs: dict[bytes, Glob] = {}
         """Compiled patterns. They are compiled on first use, since one command may subscribe to thousands."""
+
+    def add(self, pattern: bytes) -> None:
+        if pattern not in self._prefixes:
+            self._prefixes[pattern] = literal_prefix(pattern)
+
+    def discard(self, pattern: bytes) -> None:
+        self._prefixes.pop(pattern, None)
+        self._globs.pop(pattern, None)
+
+    def matching(self, channel: bytes) -> list[bytes]:
+        possible = [pattern for pattern, prefix in self._prefixes.items() if channel.startswith(prefix)]
+        self._globs.update({pattern: compile_glob(pattern) for pattern in possible if pattern not in self._globs})
+        return [pattern for pattern in possible if matches(self._globs[pattern], channel)]
+
+
+class Subscriptions:
+    def __init__(self) -> None:
+        self.subscribers: tuple[dict[bytes, dict[Subscriber, None]], ...] = ({}, {}, {})
+        """The subscribers of each channel or pattern, indexed by kind."""
+        self._patterns = Patterns()
+        self.on_change: Callable[[int, bytes], None] = lambda kind, name: None
+        """Called when a channel or pattern gains or loses a subscriber."""
         self._held_bytes = 0
         self.to_keyspace = 0
         """How many subscriptions are to keyspace notifications."""
@@ -109,8 +132,9 @@ class Subscriptions:
         self._held_bytes += _held_bytes(name)
         self.to_keyspace += _may_get_events(kind, name)
         self.subscribers[kind].setdefault(name, {})[subscriber] = None
-        if kind == PATTERN and name not in self._prefixes:
-            self._prefixes[name] = literal_prefix(name)
+        if kind == PATTERN:
+            self._patterns.add(name)
+        self.on_change(kind, name)
 
     def remove(self, subscriber: Subscriber, kind: int, name: bytes) -> None:
         if name not in subscriber.names[kind]:
@@ -123,8 +147,8 @@ class Subscriptions:
         if not others:
             del self.subscribers[kind][name]
             if kind == PATTERN:
-                del self._prefixes[name]
-                self._globs.pop(name, None)
+                self._patterns.discard(name)
+        self.on_change(kind, name)
 
     def forget(self, subscriber: Subscriber) -> None:
         for kind, names in enumerate(subscriber.names):
@@ -137,7 +161,7 @@ class Subscriptions:
         kind = SHARDED if sharded else CHANNEL
         received = self._push(kind, channel, [channel, message], about)
         if not sharded:
-            for pattern in self._patterns_of(channel):
+            for pattern in self._patterns.matching(channel):
                 received += self._push(PATTERN, pattern, [pattern, channel, message], about)
         return received
 
@@ -152,13 +176,8 @@ class Subscriptions:
     def count(self, channel: bytes, sharded: bool) -> int:
         """How many subscribers on this node would receive a message."""
         count = len(self.subscribers[SHARDED if sharded else CHANNEL].get(channel, ()))
-        patterns = [] if sharded else self._patterns_of(channel)
+        patterns = [] if sharded else self._patterns.matching(channel)
         return count + sum([len(self.subscribers[PATTERN][pattern]) for pattern in patterns])
-
-    def _patterns_of(self, channel: bytes) -> list[bytes]:
-        possible = [pattern for pattern, prefix in self._prefixes.items() if channel.startswith(prefix)]
-        self._globs.update({pattern: compile_glob(pattern) for pattern in possible if pattern not in self._globs})
-        return [pattern for pattern in possible if matches(self._globs[pattern], channel)]
 
     def _push(self, kind: int, name: bytes, parts: list[bytes], about: bytes) -> int:
         subscribers = self.subscribers[kind].get(name)

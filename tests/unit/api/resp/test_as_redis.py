@@ -76,3 +76,41 @@ def test_wait_reports_what_the_quorums_guarantee() -> None:
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"fast", {"w": "1"}, reply))
     cluster.until_steady()
     assert client.call("WAIT 1 0") == 0
+
+
+def test_publish_counts_the_subscribers_of_all_nodes(cluster: Servers) -> None:
+    client = cluster.client(1)
+    *_, last = [cluster.client(node, "SSUBSCRIBE news", "PSUBSCRIBE n*", "SUBSCRIBE news") for node in (1, 2, 2, 3)]
+    assert [client.call(line) for line in ("PUBLISH news a", "SPUBLISH news a", "PUBLISH other a")] == [8, 4, 0]
+    assert client.call("EVAL return(redis.call('PUBLISH','news','a')) 0") == 8
+    last.call("PUNSUBSCRIBE")
+    last.wait(20)
+    assert client.call("PUBLISH news a") == 7
+    client.call("CONFIG SET as_redis no")
+    assert client.call("PUBLISH news a") == 2
+
+
+def test_the_count_of_publish_follows_failures_and_restarts(cluster: Servers) -> None:
+    def counts() -> set[int]:
+        cluster.world.run(2_500)
+        return {cluster.client(1).call(f"PUBLISH {channel} a") for channel in (0, 299)}
+
+    for node in (2, 3):
+        cluster.client(node, "SUBSCRIBE " + " ".join(map(str, range(300))))
+    cluster.isolate(3)
+    assert counts() == {1}
+    cluster.heal()
+    assert counts() == {2}
+    for node, left in ((1, 2), (2, 1)):
+        cluster.kill(node)
+        cluster.restart(node)
+        assert counts() == {left}
+
+
+def test_the_additions_of_redis_7_4_work(cluster: Servers) -> None:
+    client = cluster.client(1, "HSET h a 1 b 2", "XADD s 1-1 a 1", "XADD s 2-1 a 2", "WATCH h", resp3=False)
+    assert client.call("HSCAN h 0 NOVALUES") == [b"0", [b"a", b"b"]]
+    assert client.call("ZSCAN z 0 NOVALUES").word == "ERR"
+    assert client.call("XREAD STREAMS s +") == [[b"s", [[b"2-1", [b"a", b"2"]]]]]
+    cluster.client(1, "SUBSCRIBE a b")
+    assert {b"watching_clients:1", b"pubsub_clients:1", b"pubsub_channels:2"} <= set(client.call("INFO").split())

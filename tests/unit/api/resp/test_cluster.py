@@ -201,7 +201,7 @@ def test_every_command_says_when_its_arguments_are_too_few() -> None:
 def test_info_config_and_time() -> None:
     session = Session()
     info = session.call("INFO")
-    for field in (b"redis_version:7.2.0", b"redis_mode:cluster", b"cluster_enabled:1", b"connected_clients:1"):
+    for field in (b"redis_version:7.4.0", b"redis_mode:cluster", b"cluster_enabled:1", b"connected_clients:1"):
         assert field + b"\r\n" in info
     assert session.call("INFO", "cluster") == b"# Cluster\r\ncluster_enabled:1\r\n"
     assert session.call("CONFIG", "GET", "save") == [b"save", b""]

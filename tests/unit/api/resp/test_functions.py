@@ -100,3 +100,20 @@ def test_loading_has_a_time_limit_and_a_long_function_runs_in_steps(monkeypatch)
     assert "too long" in answer(client, "FUNCTION", "LOAD", "#!lua name=shop\nwhile true do end")
     answer(client, "FUNCTION", "LOAD", library("for _ = 1, 1100000 do end return redis.call('INCR', keys[1])"))
     assert answer(client, "FCALL", "shop", 1, "n") == 1
+
+
+def test_a_cluster_client_may_send_a_change_to_every_node():
+    clients = Clients(3)
+    nodes = [clients.client(node) for node in (1, 2, 3)]
+
+    def everywhere(*command):
+        for node in nodes:
+            node.send(command)
+        return {reply for node in nodes for reply in node.replies(2_000)}
+
+    assert everywhere("FUNCTION", "LOAD", library("return 1")) == {b"shop"}
+    assert everywhere("FUNCTION", "LOAD", library("return 2")) == {"ERR Library 'shop' already exists"}
+    assert everywhere("FUNCTION", "RESTORE", answer(nodes[0], "FUNCTION", "DUMP")) == {b"OK"}
+    for line in ("FUNCTION DELETE shop", "FUNCTION FLUSH", "SCRIPT FLUSH", "FLUSHALL", "CONFIG SET as_redis yes"):
+        assert everywhere(*line.split()) == {b"OK"}, line
+    assert everywhere("FUNCTION", "DELETE", "shop") == {"ERR Library not found"}

@@ -21,7 +21,7 @@ FAULTS = {
 
 @pytest.fixture
 def cluster():
-    servers = Servers()
+    servers = Servers(anti_entropy=True)
     servers.run_until(lambda: not any(node.lacking() for node in servers.nodes.values()), "all nodes are ready")
     return servers
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 from quorate.api.arguments import NEGATIVE, NOT_AN_INTEGER, Convert, integer, integer_option
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, DataCommand
-from quorate.api.resp.options import INTEGER_MAX, SCAN_OPTIONS, counted_keys, parse_options
+from quorate.api.resp.options import INTEGER_MAX, SCAN_OPTIONS, counted_keys, flag, parse_options
 from quorate.api.resp.scan_cursors import CURSOR_MAX
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import canonical_name
@@ -16,7 +16,7 @@ from quorate.base.limits import ELEMENTS_MAX
 from quorate.data.glob import Glob, compile_glob, matches
 from quorate.data.slices import ITEMS_PER_STEP
 from quorate.data.types import algebra, elements
-from quorate.values.elements.elements import values
+from quorate.values.elements.elements import HASH, values
 
 _PAGE_MIN: Final = 128
 """As in Redis, a scan returns a small collection whole, whatever COUNT says."""
@@ -97,19 +97,23 @@ def count_of(arguments: list[bytes], least: int) -> int | None:
 
 
 def scanning(kind: bytes, encode: Callable[[Any, bool], bytes] | None = None) -> DataCommand:
-    """SSCAN, HSCAN or ZSCAN key cursor [MATCH pattern] [COUNT n]. `encode` encodes each member's value."""
+    """SSCAN, HSCAN or ZSCAN key cursor [MATCH pattern] [COUNT n] [NOVALUES]. `encode` encodes a member's value."""
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         cursors, subject = call.connection.server.scan_cursors, kind + canonical_name(*call.key(arguments[1]))
         begin = integer(arguments[2], "the cursor", 0, CURSOR_MAX, "invalid cursor")
         after = (await cursors.text_of(call, subject, begin)).encode("latin-1")
         options = parse_options(arguments, 3, _ELEMENT_SCAN)
+        if b"NOVALUES" in options and kind != HASH:
+            raise CallerError("NOVALUES option can only be used in HSCAN")
         pattern, count = options.get(b"MATCH"), min(max(_PAGE_MIN, options.get(b"COUNT", 0)), ELEMENTS_MAX)
         page, last = await elements.page(call, call.key(arguments[1]), kind, after, count)
         parts = []
         for member, value in values(page):
             if pattern is None or matches(pattern, member):
-                parts += [replies.bulk(member)] if encode is None else [replies.bulk(member), encode(value, False)]
+                parts.append(replies.bulk(member))
+                if encode is not None and b"NOVALUES" not in options:
+                    parts.append(encode(value, False))
         cursor = b"%d" % cursors.number_of(call, subject, last.decode("latin-1"), begin)
         return replies.array([replies.bulk(cursor), replies.array(parts)])
 
@@ -125,4 +129,4 @@ def _pattern(text: bytes) -> Glob:
 _LIMIT_OPTION: Final[dict[bytes, Convert]] = {
     b"LIMIT": integer_option("LIMIT", 0, INTEGER_MAX, "LIMIT can't be negative")
 }
-_ELEMENT_SCAN: Final[dict[bytes, Convert]] = {b"MATCH": _pattern, b"COUNT": SCAN_OPTIONS[b"COUNT"]}
+_ELEMENT_SCAN: Final[dict[bytes, Convert]] = {b"MATCH": _pattern, b"COUNT": SCAN_OPTIONS[b"COUNT"], b"NOVALUES": flag}

@@ -18,7 +18,7 @@ from quorate.api.resp.options import database_number
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 
-REDIS_VERSION = "7.2.0"
+REDIS_VERSION = "7.4.0"
 """The Redis version that the node reports. Clients choose their commands by it."""
 _USER = b"default"
 _TOO_MANY = "too many wrong passwords on this connection"

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import os
+import platform
+import sys
 from collections.abc import Callable
 from functools import partial
+from hashlib import blake2b
 from typing import Final
 
 from quorate import __version__
@@ -19,6 +22,7 @@ from quorate.base import steps
 from quorate.base.databases import NUMBERS
 from quorate.interface.reports.bucket_sizes import BucketSize
 from quorate.metadata.users import Account
+from quorate.net.address import split_address
 
 Fields = dict[str, object]
 
@@ -28,24 +32,35 @@ _PATIENCE_IF_ASKED_MS: Final = 5_000
 
 def _server(server: RespListener, account: Account) -> Fields:
     seconds = int((server.now_ms - server.started_ms) / 1000)
-    return {
+    ring, number = server.store.ring(), server.store.self_number()
+    run = f"{ring.cluster_id} {number} {os.getpid()} {server.started_ms}"
+    fields: Fields = {
         "redis_version": REDIS_VERSION,
         "redis_mode": "standalone" if server.as_redis else "cluster",
         "uptime_in_seconds": seconds,
         "uptime_in_days": seconds // 86_400,
         "quorate_version": __version__,
         "process_id": os.getpid(),
+        "run_id": blake2b(run.encode(), digest_size=20).hexdigest(),
+        "os": f"{platform.system()} {platform.release()} {platform.machine()}",
+        "arch_bits": sys.maxsize.bit_length() + 1,
+        "server_time_usec": 1000 * server.clock.wall_ms(),
     }
+    for member in ring.members:
+        if member.number == number:
+            fields["tcp_port"] = split_address(member.client_address)[1]
+    return fields
 
 
 def _clients(server: RespListener, account: Account) -> Fields:
+    clients = [one for one in server.connections.values() if isinstance(one, RespConnection)]
     return {
         "connected_clients": len(server.connections),
         "maxclients": server.connections_max,
         "tracking_clients": len(server.tracking.trackers),
-        "blocked_clients": sum(
-            [bool(one.blocked) for one in server.connections.values() if isinstance(one, RespConnection)]
-        ),
+        "blocked_clients": sum([bool(one.blocked) for one in clients]),
+        "pubsub_clients": sum([one.subscriber is not None for one in clients]),
+        "watching_clients": sum([bool(one.watched) for one in clients]),
     }
 
 
@@ -57,7 +72,25 @@ def _memory(server: RespListener, account: Account) -> Fields:
     for name, size in sizes.items():
         fields |= {name: size, f"{name}_human": f"{size / (1 << 20):.2f}M"}
     clients = server.memory.held_bytes + server.memory.reading_bytes
-    return fields | {"mem_clients_normal": clients, "maxmemory": 0, "maxmemory_policy": "noeviction"}
+    return fields | {
+        "mem_clients_normal": clients,
+        "maxmemory": 0,
+        "maxmemory_human": "0B",
+        "maxmemory_policy": "noeviction",
+    }
+
+
+def _persistence(server: RespListener, account: Account) -> Fields:
+    """Every write is stored before its reply, without an RDB or AOF file. This agrees with LASTSAVE and CONFIG GET."""
+    return {
+        "loading": 0,
+        "async_loading": 0,
+        "rdb_changes_since_last_save": 0,
+        "rdb_bgsave_in_progress": 0,
+        "rdb_last_save_time": server.clock.wall_ms() // 1000,
+        "aof_enabled": 0,
+        "aof_rewrite_in_progress": 0,
+    }
 
 
 def _counts(server: RespListener) -> dict[str, float]:
@@ -82,12 +115,16 @@ def _since_reset(server: RespListener) -> dict[str, float]:
 
 def _stats(server: RespListener, account: Account) -> Fields:
     counts, names = _since_reset(server), server.command_log.usages
+    channels, patterns, sharded = map(len, server.subscriptions.subscribers)
     fields: Fields = {
         "total_connections_received": counts["connections"],
         "total_commands_processed": sum([counts[f"calls {name}"] for name in names]),
         "instantaneous_ops_per_sec": server.commands_per_s,
         "total_error_replies": sum([counts[f"failed {name}"] + counts[f"rejected {name}"] for name in names]),
         "evicted_keys": 0,
+        "pubsub_channels": channels,
+        "pubsub_patterns": patterns,
+        "pubsubshard_channels": sharded,
         "tracking_total_keys": len(server.tracking.readers),
     }
     if "hits" in counts:
@@ -131,7 +168,7 @@ _SECTIONS: Final[dict[str, Callable[[RespListener, Account], Fields]]] = {
     "Server": _server,
     "Clients": _clients,
     "Memory": _memory,
-    "Persistence": lambda server, account: {"loading": 0},
+    "Persistence": _persistence,
     "Stats": _stats,
     "Replication": lambda server, account: {"role": "master", "connected_slaves": 0},
     "CPU": _processor,

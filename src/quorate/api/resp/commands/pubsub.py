@@ -67,7 +67,8 @@ def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) ->
         connection.runs_alone = False
         pending.fill(b"".join(confirmations))
 
-    connection.server.store.notifications.listen(SUBSCRIBES * bool(subscriptions.to_keyspace), confirm)
+    confirm_when_counted = partial(connection.server.subscriber_counts.when_counted, confirm)
+    connection.server.store.notifications.listen(SUBSCRIBES * bool(subscriptions.to_keyspace), confirm_when_counted)
 
 
 def _unsubscribe(kind: int, connection: RespConnection, arguments: list[bytes]) -> None:

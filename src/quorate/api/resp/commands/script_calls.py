@@ -138,7 +138,9 @@ class ScriptCalls:
         if self._published_bytes > SCRIPT_DATA_BYTES_MAX:
             raise CallerError(f"a script publishes at most {SCRIPT_DATA_BYTES_MAX // MIB} MiB")
         workspace.after_commit.append(partial(server.publish, channel, message, sharded))
-        return replies.integer(server.subscriptions.count(channel, sharded))
+        return replies.integer(
+            server.subscriptions.count(channel, sharded) + server.subscriber_counts.elsewhere(channel, sharded)
+        )
 
 
 def _without_keys(call: Call, name: bytes, arguments: list[bytes]) -> bytes:

@@ -192,7 +192,7 @@ async def _function(call: Call, arguments: list[bytes]) -> bytes:
     if action == b"RESTORE" and rest and options[1:] in ([], *[[policy] for policy in _POLICIES]):
         await _load_libraries(call, _codes_in(rest[0]), options[1] if rest[1:] else b"APPEND")
     elif action == b"DELETE" and len(rest) == 1:
-        await stored.change(call, partial(_without, rest[0]))
+        await stored.change(call, partial(_without, rest[0], _may_be_repeat(call)))
     elif action == b"FLUSH" and options in ([], [b"ASYNC"], [b"SYNC"]):
         await stored.change(call, None)
     else:
@@ -209,7 +209,7 @@ async def _load_libraries(call: Call, codes: list[bytes], policy: bytes) -> list
 
     def change(present: Sequence[Library]) -> list[Library]:
         for one in present if policy == b"APPEND" else ():
-            if one.name in new:
+            if one.name in new and not (one == new[one.name] and _may_be_repeat(call)):
                 raise CallerError(f"Library '{one.name}' already exists")
         return [*[one for one in present if policy != b"FLUSH" and one.name not in new], *new.values()]
 
@@ -217,9 +217,15 @@ async def _load_libraries(call: Call, codes: list[bytes], policy: bytes) -> list
     return list(new.values())
 
 
-def _without(name: bytes, present: Sequence[Library]) -> list[Library]:
+def _may_be_repeat(call: Call) -> bool:
+    """True if cluster clients send a change of libraries to several nodes, of which the first applies it for all."""
+    server = call.connection.server
+    return not server.as_redis and len(server.store.ring().members) > 1
+
+
+def _without(name: bytes, missing_ok: bool, present: Sequence[Library]) -> list[Library]:
     kept = [one for one in present if one.name.encode() != name]
-    if len(kept) == len(present):
+    if len(kept) == len(present) and not missing_ok:
         raise CallerError("Library not found")
     return kept
 

@@ -139,7 +139,7 @@ end
 
 local WRONG_ARGUMENTS = "ERR wrong number or type of arguments"
 local redis = {
-  REDIS_VERSION = "7.2.0", REDIS_VERSION_NUM = 0x070200,
+  REDIS_VERSION = "7.4.0", REDIS_VERSION_NUM = 0x070400,
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
   REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
   log = function() end,

@@ -1,0 +1,143 @@
+"""Copies each node's numbers of subscribers to the others, so that PUBLISH can count them all with `as_redis`.
+
+Asking at each PUBLISH would cost a round trip, stall while any node is frozen, and make scripts run twice.
+
+A node sends each peer numbered updates, one at a time. Update 0 replaces the peer's copy. After a failure or a gap, the
+sender starts again at 0. Empty updates reveal a peer that has lost its copy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, Patterns, Subscriptions
+from quorate.base.failure import Failure
+from quorate.base.ports import Clock, Scheduler
+from quorate.interface.store import Store
+
+UPDATE: Final = b"SUBSCRIBERS"
+_NAMES_PER_UPDATE: Final = 256
+_PATIENCE_MS: Final = 250
+"""How long a confirmation waits for a peer. A slower peer counts the subscriber late, but loses no message."""
+_SILENCE_MS: Final = 1_500
+"""An unreachable node's subscribers count for this long after its last update, because suspicions can be brief."""
+
+Subject = tuple[int, bytes]
+"""The kind of a subscription, and its channel or pattern."""
+
+
+@dataclass
+class _Outbox:
+    unsent: dict[Subject, None]
+    sequence: int = 0
+    is_sending: bool = False
+
+
+@dataclass
+class _Copy:
+    counts: dict[Subject, int] = field(default_factory=dict)
+    patterns: Patterns = field(default_factory=Patterns)
+    sequence: int = 0
+    updated_ms: float = 0
+
+
+class SubscriberCounts:
+    def __init__(
+        self, store: Store, clock: Clock, scheduler: Scheduler, subscriptions: Subscriptions, is_on: Callable[[], bool]
+    ) -> None:
+        self._store, self._clock, self._scheduler = store, clock, scheduler
+        self._subscribers, self._is_on = subscriptions.subscribers, is_on
+        self._outboxes: dict[int, _Outbox] = {}
+        self._copies: dict[int, _Copy] = {}
+        self._waiting: dict[Callable[[], None], None] = {}
+        subscriptions.on_change = self._on_change
+
+    def elsewhere(self, channel: bytes, sharded: bool) -> int:
+        """How many subscribers on other nodes would receive a message."""
+        count = 0
+        for copy in self._copies.values() if self._is_on() else ():
+            count += copy.counts.get((SHARDED if sharded else CHANNEL, channel), 0)
+            if not sharded:
+                count += sum([copy.counts[PATTERN, pattern] for pattern in copy.patterns.matching(channel)])
+        return count
+
+    def renew(self) -> None:
+        """Repair the peers' copies, and drop those of dead peers. Call it periodically."""
+        oldest_ms = self._clock.monotonic_ms() - _SILENCE_MS
+        for number, copy in list(self._copies.items()):
+            if copy.updated_ms < oldest_ms and not (number in self._peers() and self._store.reachable(number)):
+                del self._copies[number]
+        self._send_to_all(even_if_empty=any(self._subscribers))
+
+    def when_counted(self, reply: Callable[[], None]) -> None:
+        """Reply once the other nodes count this node's present subscribers."""
+        self._send_to_all(even_if_empty=False)
+        if self._is_sending():
+            self._waiting[reply] = None
+            self._scheduler.call_later(_PATIENCE_MS, partial(self._release, reply))
+        else:
+            reply()
+
+    def on_update(self, words: list[bytes]) -> list[bytes]:
+        """Apply a peer's update. The answer is empty unless an earlier one is missing. Raises `ValueError`."""
+        number, sequence = map(int, words[:2])
+        copy = self._copies.get(number) if sequence else _Copy()
+        if copy is None or copy.sequence != sequence:
+            return [b"GAP"]
+        self._copies[number] = copy
+        copy.sequence, copy.updated_ms = sequence + 1, self._clock.monotonic_ms()
+        for kind, name, count in zip(map(int, words[2::3]), words[3::3], map(int, words[4::3]), strict=True):
+            if count:
+                copy.counts[kind, name] = count
+            else:
+                copy.counts.pop((kind, name), None)
+            if kind == PATTERN:
+                (copy.patterns.add if count else copy.patterns.discard)(name)
+        return []
+
+    def _peers(self) -> list[int]:
+        return [one.number for one in self._store.ring().members if one.number != self._store.self_number()]
+
+    def _on_change(self, kind: int, name: bytes) -> None:
+        for number, outbox in self._outboxes.items():
+            if not outbox.unsent:
+                self._scheduler.call_soon(partial(self._send, number))
+            outbox.unsent[kind, name] = None
+
+    def _send_to_all(self, even_if_empty: bool) -> None:
+        for number in self._peers() if self._is_on() else ():
+            if number not in self._outboxes and self._store.reachable(number):
+                subjects = [(kind, name) for kind, names in enumerate(self._subscribers) for name in names]
+                self._outboxes[number] = _Outbox(dict.fromkeys(subjects))
+            self._send(number, even_if_empty)
+
+    def _send(self, number: int, even_if_empty: bool = False) -> None:
+        outbox = self._outboxes.get(number)
+        if outbox is None or outbox.is_sending or not (outbox.unsent or even_if_empty or outbox.sequence == 0):
+            return
+        words = [UPDATE, b"%d" % self._store.self_number(), b"%d" % outbox.sequence]
+        for _ in range(min(len(outbox.unsent), _NAMES_PER_UPDATE)):
+            kind, name = outbox.unsent.popitem()[0]
+            words += [b"%d" % kind, name, b"%d" % len(self._subscribers[kind].get(name, ()))]
+        outbox.sequence, outbox.is_sending = outbox.sequence + 1, True
+        self._store.notifications.ask(words, partial(self._on_answer, number), number)
+
+    def _on_answer(self, number: int, answer: list[bytes] | Failure) -> None:
+        self._outboxes[number].is_sending = False
+        if answer != [] or not self._is_on() or number not in self._peers():
+            del self._outboxes[number]
+        if not isinstance(answer, Failure):
+            self._send_to_all(even_if_empty=False)
+        for reply in [] if self._is_sending() else list(self._waiting):
+            self._release(reply)
+
+    def _is_sending(self) -> bool:
+        return any(outbox.is_sending for outbox in self._outboxes.values())
+
+    def _release(self, reply: Callable[[], None]) -> None:
+        if reply in self._waiting:
+            del self._waiting[reply]
+            reply()
