@@ -114,7 +114,6 @@ class RespListener:
         self.value_bytes_max, self.connections_max = value_bytes_max, connections_max
         self.timeouts = timeouts or Timeouts()
         self.started_ms = self.now_ms = clock.monotonic_ms()  # Updated by each sweep, which is enough for time limits.
-        self.topology = Topology(store)
         self.subscriptions = Subscriptions()
         self.scan_cursors = ScanCursors(store, limits.SCAN_CURSORS_MAX)
         self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
@@ -148,6 +147,7 @@ class RespListener:
     def attach(self) -> None:
         """Begin to receive what other nodes publish and announce."""
         self.tracking = Tracking(self.store, self.scheduler, cast(Any, self.connections))
+        self.topology = Topology(self.store)
         self.sentinel = Sentinel(self.store, self.topology, self.subscriptions, self.tasks, self._disconnect_clients)
         self.subscriber_counts = SubscriberCounts(
             self.store, self.clock, self.scheduler, self.subscriptions, lambda: self.as_redis
