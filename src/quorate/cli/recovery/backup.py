@@ -91,7 +91,7 @@ def backup_command() -> None:
     Every node writes its part to the folder DEST: on its own disk, or in one place that all nodes reach. Unchanged
     files are shared with earlier backups in DEST.
 
-    DEST can also be s3://BUCKET/PREFIX. The nodes then need AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION in
+    DEST can also be s3://BUCKET/PREFIX. The nodes then need AWS credentials or a role, and AWS_REGION, in
     their environment, and AWS_ENDPOINT_URL for another service than AWS. `list` and `verify` need them in their own.
     """
 

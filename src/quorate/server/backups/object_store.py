@@ -1,6 +1,6 @@
 """Reads and writes objects in S3, or a compatible service, through the optional package `obstore`.
 
-The endpoint and credentials come only from this process's environment. They are never sent to a node, and never
+The endpoint and credentials are named by this process's environment. They are never sent to a node, and never
 appear in an error. All calls block, transfer in pieces of bounded size, and retry for a bounded time.
 """
 
@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 from quorate.base.errors import CallerError, QuorateError, Unavailable
 from quorate.base.limits import MIB
 from quorate.net.address import without_passwords
+from quorate.server.backups.s3_credentials import require_credentials
 
 if TYPE_CHECKING:
     from obstore.store import ClientConfig, S3Store
@@ -134,12 +135,7 @@ class ObjectStore:
 
     @cached_property
     def _store(self) -> S3Store:
-        # Without these variables, the library would ask a cloud's metadata service, on whatever network this is.
-        if not all(map(os.environ.get, _CREDENTIALS[:2])):
-            raise CallerError(
-                f"{self} needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment. To write a backup, "
-                "every node must be started with them"
-            )
+        require_credentials(os.environ)
         for names, pattern, form in _SETTINGS:
             for name in filter(os.environ.__contains__, names):
                 match = re.fullmatch(pattern, os.environ[name], re.ASCII)

@@ -1,0 +1,36 @@
+"""Checks that the environment names a source of S3 credentials. The S3 library fetches and renews them.
+
+Without a complete source, the library would ask a cloud's metadata service, on whatever network this is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from quorate.base.errors import CallerError
+
+_INSTANCE_ROLE: Final = "QUORATE_S3_INSTANCE_ROLE"
+_SOURCES: Final = (
+    ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"),
+    ("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"),
+    ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",),
+    ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"),
+)
+"""The variables of each source, in the library's order of preference."""
+
+
+def require_credentials(environment: Mapping[str, str]) -> None:
+    """Raise `CallerError` unless the first source that is set is complete, or the instance role is asked for."""
+    for names in _SOURCES:
+        if all(map(environment.get, names)):
+            return
+        if any(name in environment for name in names):
+            raise CallerError(f"the S3 credentials are incomplete. Set or unset {' and '.join(names)}")
+    if environment.get(_INSTANCE_ROLE, "").lower() not in ("true", "1"):
+        raise CallerError(
+            "S3 needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment, the variables of a web identity "
+            f"or container role, or {_INSTANCE_ROLE}=true. To write a backup, every node must be started with them"
+        )
+    if environment.get("AWS_EC2_METADATA_DISABLED", "").lower() == "true":
+        raise CallerError(f"AWS_EC2_METADATA_DISABLED forbids what {_INSTANCE_ROLE} asks for. Unset one of them")
