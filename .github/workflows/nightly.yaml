@@ -1,0 +1,28 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test-slow, foreign, lowest]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    steps:
+      - uses: actions/checkout@v5
+        with: {fetch-depth: 0} # The tests install earlier releases from the history.
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.11"}
+      - uses: mamba-org/setup-micromamba@v2
+      - run: .ci/install-programs build/bin
+      - if: matrix.target == 'foreign'
+        run: sudo apt-get install --yes --no-install-recommends ruby-sidekiq
+      - run: PATH="$PWD/build/bin:$PATH" make ${{ matrix.target }}

@@ -1,0 +1,51 @@
+# Builds the packages of a tag such as v1.2.3, and keeps them as artifacts of the run. It publishes nothing.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    uses: ./.github/workflows/check.yaml
+
+  wheels:
+    needs: check
+    strategy:
+      matrix:
+        os: [ubuntu-24.04, ubuntu-24.04-arm]
+        python: ["3.11", "3.12", "3.13", "3.14"]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - run: make wheel
+      - name: Check that the compiled wheel has the tag's version
+        run: ls dist/quorate-"${GITHUB_REF_NAME#v}"-cp*.whl
+      - uses: actions/upload-artifact@v4
+        with:
+          name: wheels-${{ matrix.os }}-${{ matrix.python }}
+          path: dist/*.whl
+
+  image-and-chart:
+    needs: check
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      - run: |
+          version=${GITHUB_REF_NAME#v}
+          docker build --tag "quorate:$version" --file deploy/Containerfile .
+          docker run --rm "quorate:$version" --version
+          helm package deploy/helm --version "$version" --app-version "$version" --destination dist
+          docker save --output "dist/quorate-$version-image.tar" "quorate:$version"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: image-and-chart
+          path: dist/
