@@ -158,14 +158,7 @@ class Cluster:
         self._disks: dict[int, Disk] = {}
         for number in numbers:
             self.add(founding_ring.member(number), self.founding, newborn=False)
-        self.copies = Copies(
-            self._disks,
-            read=self.rings.replicas,
-            all_replicas=self.rings.all_replicas,
-            staying=self.rings.staying,
-            region_of=lambda number: self.machines[number].own.region,
-            synced=defaults.durability == "fsync",
-        )
+        self.copies = self._make_copies()
         self.graves = self._make_graves(observer)
         self._make_hooks()
 
@@ -182,6 +175,16 @@ class Cluster:
     def placement_of(self, bucket: str) -> dict[str, str]:
         """The `placement` that a workload gives a bucket, or with "" the defaults. Empty for most seeds."""
         return {"placement": "together"} if self.pins and self.streams.stream("placement", bucket).chance(0.5) else {}
+
+    def _make_copies(self) -> Copies:
+        return Copies(
+            self._disks,
+            read=self.rings.replicas,
+            all_replicas=self.rings.all_replicas,
+            staying=self.rings.staying,
+            region_of=lambda number: self.machines[number].own.region,
+            synced=self.defaults.durability == "fsync",
+        )
 
     def _make_graves(self, observer: Observer) -> Graves:
         """What has been collected, judged by where each record lies."""

@@ -125,19 +125,7 @@ class Simulation:
         self.loop = VirtualLoop()
         self.trace = Trace(transcript)
         self.observer = Observer()
-        self.cluster = Cluster(
-            nodes=choices.nodes,
-            defaults=choices.defaults,
-            loop=self.loop,
-            streams=streams,
-            trace=self.trace,
-            observer=self.observer,
-            options=paging(choices.options_of_nodes, options.small_pages),
-            layout=choices.layout,
-            table=choices.table,
-            level=options.level,
-            slow_reads=has_slow_reads(streams, options),
-        )
+        self.cluster = self._make_cluster(streams)
         availability = Availability(self.cluster) if set(options.faults) <= {ONE_DOWN} else None
         self.workload = Workload(
             self.cluster,
@@ -168,6 +156,22 @@ class Simulation:
         self.fence_check = FenceCheck(self.cluster)
         self._regions = regions_of(self.cluster.ring)
         self._make_hooks()
+
+    def _make_cluster(self, streams: Streams) -> Cluster:
+        choices, options = self.choices, self.options
+        return Cluster(
+            nodes=choices.nodes,
+            defaults=choices.defaults,
+            loop=self.loop,
+            streams=streams,
+            trace=self.trace,
+            observer=self.observer,
+            options=paging(choices.options_of_nodes, options.small_pages),
+            layout=choices.layout,
+            table=choices.table,
+            level=options.level,
+            slow_reads=has_slow_reads(streams, options),
+        )
 
     def _make_hooks(self) -> None:
         """What is judged while it happens."""
