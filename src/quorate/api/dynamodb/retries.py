@@ -39,8 +39,6 @@ _WRITES: Final = (
     ".ExecuteStatement",
     ".BatchExecuteStatement",
     ".ExecuteTransaction",
-    ".CreateTable",
-    ".DeleteTable",
 )
 _TEMPORARY: Final = ("ThrottlingException", "ServiceUnavailable")
 _ID_BYTES: Final = 8

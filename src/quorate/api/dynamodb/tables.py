@@ -12,7 +12,7 @@ from quorate.api.dynamodb import definitions
 from quorate.api.dynamodb.call import FLAG, NAME, NO_BODY, POSITIVE, TABLE_NAME, TEXT, Call, Document, Operation
 from quorate.api.dynamodb.descriptions import describe, describe_index
 from quorate.api.dynamodb.shapes import TABLE_ARN, Shape, list_of, named, one_of, required, structure
-from quorate.data.tables import indexes, limits
+from quorate.data.tables import completions, indexes, limits
 from quorate.data.tables.errors import TableError, invalid, invalid_parameter, not_found, unsupported
 from quorate.data.tables.table import Table
 
@@ -90,13 +90,15 @@ async def update_table(call: Call, request: Document) -> Document:
 
 
 async def delete_table(call: Call, request: Document) -> Document:
+    name = request["TableName"]
+    table_id = await completions.table_to_delete(call.session, call.catalog, name, call.attempt)
     try:
-        return {"TableDescription": describe(call, await call.catalog.delete(call.session, request["TableName"]))}
+        return {"TableDescription": describe(call, await call.catalog.delete(call.session, name, table_id))}
     except TableError as error:
         if error.kind != "ResourceNotFoundException" or not _is_retry(call):
             raise
-    # An earlier attempt may have deleted the table, and its description with it.
-    return {"TableDescription": {"TableName": request["TableName"], "TableStatus": "DELETING"}}
+    # The table that an earlier attempt found is gone, and its description with it.
+    return {"TableDescription": {"TableName": name, "TableId": table_id, "TableStatus": "DELETING"}}
 
 
 async def list_tables(call: Call, request: Document) -> Document:

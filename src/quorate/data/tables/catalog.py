@@ -210,10 +210,12 @@ class Catalog:
         await indexes.declare(self.node, table.bucket, None if table.deleting else table)
         return table
 
-    async def delete(self, session: Session, name: str) -> Table:
+    async def delete(self, session: Session, name: str, table_id: str) -> Table:
         """Flag a table as `deleting`, and then drop its keys. `upkeep` finishes a long or interrupted deletion."""
 
         def flag(table: Table) -> Table:
+            if table.id != table_id:
+                raise not_found(f"Table: {name} not found")
             if table.protected:
                 protected = "Resource cannot be deleted as it is currently protected against deletion"
                 raise invalid(f"{protected}. Disable deletion protection first.")

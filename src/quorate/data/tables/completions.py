@@ -26,13 +26,15 @@ import msgspec
 from quorate.base.failure import Failure
 from quorate.base.limits import KIB
 from quorate.data.keys import Key
+from quorate.data.rights import Need, require
 from quorate.data.session import Session, checked
 from quorate.data.tables import writes
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.errors import TableError
 from quorate.data.tables.expressions.syntax import Action, Call, Constant
 from quorate.data.tables.limits import TOKEN_TTL_MS
-from quorate.data.tables.storage import encode, load, store
+from quorate.data.tables.storage import encode, load, store, trusted
+from quorate.data.tables.table import bucket_of
 from quorate.data.tables.values import SETS, kind_of
 from quorate.data.tables.writes import Write, Written
 from quorate.metadata.table_names import TOKEN_BUCKET
@@ -164,6 +166,7 @@ class _Use(msgspec.Struct, array_like=True):
 
 
 _USES: Final[msgspec.json.Decoder[str | _Use]] = msgspec.json.Decoder(str | _Use)
+_TABLE_IDS: Final = msgspec.json.Decoder(str)
 
 
 class Token(NamedTuple):
@@ -195,3 +198,20 @@ class Token(NamedTuple):
         else:
             use = _Use(self.digest, self.attempt.request_id, inside.now_ms(), self.attempt.is_retry)
             await store(inside, self.key, use, KEY_TTL_MS)
+
+
+async def table_to_delete(session: Session, catalog: Catalog, name: str, attempt: Attempt | None) -> str:
+    """The id of the table that a DeleteTable request means. Raises `TableError` if none of its attempts found one.
+
+    The id is stored in `TOKEN_BUCKET` before the deletion begins, so that a retry spares a new table of the same name.
+    """
+    require(session.account, Need.WRITE, bucket_of(name))
+    if attempt is None:
+        return (await catalog.describe(session, name)).id
+    key = TOKEN_BUCKET, attempt.request_id.encode()
+    if attempt.is_retry and (table_id := await load(trusted(session), key, _TABLE_IDS)):
+        return table_id
+    table = await catalog.describe(session, name)
+    await catalog.prepare_bucket(session, TOKEN_BUCKET)
+    await store(trusted(session), key, table.id, KEY_TTL_MS)
+    return table.id

@@ -55,3 +55,11 @@ def a_feed_lists_each_key_once(patches: Patches) -> None:
         return [] if any(operation[2] is None for operation in batch) else batch
 
     genuine = patches.replace(Feed, "changes", changes)
+
+
+@mutant("A retried DeleteTable deletes a new table of that name.", ("once",), unseen_because="no seed repeats a deletion")
+def a_retry_deletes_the_next_table(patches: Patches) -> None:
+    find = completions.table_to_delete
+    patches.replace(
+        completions, "table_to_delete", lambda session, catalog, name, _: find(session, catalog, name, None)
+    )

@@ -13,6 +13,7 @@ from quorate.api.dynamodb.retries import Retries
 from quorate.base import steps
 from quorate.data.session import Operation, Session
 from quorate.data.tables import completions
+from tests.planted_bugs import caught
 from tests.unit.api.dynamodb.requests import add
 from tests.unit.table_cluster import TABLE, Document, TableCluster, item, values
 
@@ -215,10 +216,39 @@ def test_table_operations_succeed_when_repeated_at_another_node(cluster: TableCl
         "AttributeDefinitions": [{"AttributeName": "pk", "AttributeType": "S"}],
     }
     stream = {"StreamSpecification": {"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"}}
-    for operation, request, number in [
-        ("CreateTable", definition, 2),
-        ("UpdateTable", stream, 2),
-        ("DeleteTable", {}, 1),
+    for operation, request in [
+        ("CreateTable", definition),
+        ("UpdateTable", stream),
+        ("DeleteTable", {}),
     ]:
-        attempts = [(1, "x", 1), (2, "x", 2), (3, "another request", number)]
+        attempts = [(1, "x", 1), (2, "x", 2), (3, "another request", 2)]
         assert [status(operation, request, *attempt) for attempt in attempts] == [200, 200, 400], operation
+
+
+@pytest.mark.extended
+def test_a_retried_deletion_spares_a_new_table_of_the_same_name(cluster):
+    for node in 1, 2:
+        created = cluster.create()
+        replies = cluster.send("DeleteTable", {"TableName": TABLE}, node, attempt=completions.Attempt("x", node == 2))
+        cluster.until(replies.__len__)
+        assert replies[0].status == 200
+    assert cluster.ask("ListTables")["TableNames"] == [TABLE]
+    assert cluster.ask("DescribeTable")["Table"]["TableId"] == created["TableId"]
+
+
+@pytest.mark.sources
+@pytest.mark.extended
+def test_it_is_noticed_if_a_retry_deletes_the_next_table(cluster):
+    with caught("a-retry-deletes-the-next-table"):
+        test_a_retried_deletion_spares_a_new_table_of_the_same_name(cluster)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(("size", "down"), [(3, 2), (3, 3), (5, 2)])
+def test_creating_a_table_needs_no_retry_with_a_node_down(size, down):
+    cluster = TableCluster(size)
+    cluster.world.run(3_000)
+    cluster.kill(down)
+    cluster.create()
+    cluster.ask("PutItem", Item=item(pk="a"))
+    assert cluster.items() == [item(pk="a")]
