@@ -3,15 +3,60 @@
 import pytest
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
+from quorate.base.options import NodeOptions
+from quorate.dynamo.quorum.put_tally import JointPutTally
 from quorate.dynamo.requests import PutResult
+from quorate.interface.backups.coverage import uncovered_partitions
+from quorate.values.requests import PutRequest
+from tests.planted_bugs import caught
 from tests.unit import small_cluster
 
 
-@pytest.mark.parametrize(("down", "is_acknowledged"), [((3, 4, 5, 6), False), ((5, 6), True), ((2, 4, 5, 6), True)])
-def test_a_write_needs_workers_of_two_hosts(monkeypatch, down, is_acknowledged):
+@pytest.fixture(autouse=True)
+def two_workers_on_each_host(monkeypatch):
     member = small_cluster.member
     monkeypatch.setattr(small_cluster, "member", lambda n, region: replace(member(n, region), host=f"h{(n + 1) // 2}"))
+
+
+@pytest.mark.parametrize(("down", "is_acknowledged"), [((3, 4, 5, 6), False), ((5, 6), True), ((2, 4, 5, 6), True)])
+def test_a_write_needs_workers_of_two_hosts(down, is_acknowledged):
     cluster = small_cluster.SmallCluster(size=6)
     for number in down:
         cluster.kill(number)
     assert {isinstance(cluster.put(1, b"%d" % key, b"v"), PutResult) for key in range(30)} == {is_acknowledged}
+
+
+def test_a_batched_write_does_not_fall_back_to_its_own_host():
+    cluster = small_cluster.SmallCluster(size=6, options=NodeOptions(batch_requests_min=1))
+    keys = [key for key in (b"%d" % n for n in range(20)) if 1 in cluster.preference_list(key)[0]]
+    replies = []
+    for key in keys:
+        cluster.nodes[1].put(PutRequest(b"b", key, b"v"), replies.append)
+    for number in 3, 4, 5, 6:
+        cluster.kill(number)
+    cluster.run_until(lambda: len(replies) == len(keys))
+    assert {type(reply) for reply in replies} == {Failure}
+
+
+@pytest.mark.parametrize(("hosts", "suffices"), [("abca", False), ("abcd", True), ("aaaa", True)])
+def test_a_moving_partition_borrows_only_from_another_host(hosts, suffices):
+    tally = JointPutTally((2, 2), [(1, 2, 3), (4, 2, 3)], {1: 1, 4: 4}, [2, 3], dict(enumerate(hosts, 1)))
+    assert tally.suffice([1, 4]) == suffices
+
+
+@pytest.mark.parametrize(
+    ("size", "level", "missing", "is_covered"),
+    [(6, 11, (1, 2), True), (6, 11, (2, 3), False), (6, 10, (1, 2), False), (4, 11, (1, 2), False)],
+)
+def test_a_backup_may_lack_one_host(size, level, missing, is_covered):
+    cluster = small_cluster.SmallCluster(size=size, level=level)
+    copies = {number: [] for number in cluster.nodes if number not in missing}
+    assert (uncovered_partitions(cluster.nodes[1].view.metadata, copies) == 0) == is_covered
+
+
+@pytest.mark.sources
+@pytest.mark.extended
+def test_it_is_noticed_if_a_host_counts_twice():
+    with caught("a-host-counts-twice"):
+        test_a_batched_write_does_not_fall_back_to_its_own_host()

@@ -112,8 +112,9 @@ class Peers:
         """Queue `message`. Returns False if there is no connection, or its buffer is full."""
         return self._ports.transport.send(member, message)
 
-    def host_of(self, member: int) -> str:
-        return self._view.hosts.get(member, "")
+    @property
+    def hosts(self) -> dict[int, str]:
+        return self._view.hosts
 
     def names(self, numbers: list[int]) -> list[str]:
         names = self._view.names

@@ -93,7 +93,8 @@ class PutOperation:
         asked = {member: self._replica_of(member) for member in self.plan.targets}
         asked[self.parts.ports.number] = self.plan.own_replica
         gone = () if self.plan.strict else self.plan.replicas_without_fallback
-        return JointPutTally(self.bucket.needed(self.tally.needed, self.placement), self.placement.sides, asked, gone)
+        needed = self.bucket.needed(self.tally.needed, self.placement)
+        return JointPutTally(needed, self.placement.sides, asked, gone, self.parts.peers.hosts)
 
     def take_over(self, version: int, acknowledged: list[int]) -> None:
         """Continue this put outside the batch that it began in. If it already has its quorum, the batch has replied for

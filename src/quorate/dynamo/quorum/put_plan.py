@@ -7,10 +7,10 @@ fallbacks.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.quorum.put_tally import copies_on
+from quorate.dynamo.quorum.put_tally import copies_on, spans_hosts
 from quorate.dynamo.ring.view import Placement
 
 
@@ -20,6 +20,7 @@ class PutPlan:
     def __init__(
         self,
         placement: Placement,
+        hosts: Mapping[int, str],
         own_replica: int,
         direct: tuple[int, ...],
         hinted: dict[int, int],
@@ -38,7 +39,7 @@ class PutPlan:
         self.strict = strict
         covered = [*([own_replica] if own_replica else []), *direct, *hinted.values()]
         gone: Sequence[int] = () if strict else replicas_without_fallback
-        self.copies = tuple([copies_on(side, covered, gone) for side in placement.sides]) or (len(covered),)
+        self.copies = tuple([copies_on(side, covered, gone, hosts) for side in placement.sides]) or (len(covered),)
         """How many nodes would hold the put. During a ring change there are two counts: for old and for new
         replicas."""
 
@@ -56,7 +57,7 @@ def plan_put(peers: Peers, placement: Placement, strict: bool) -> PutPlan:
     healthy: PutPlan | None = placement.healthy_plan
     if healthy is None or healthy.strict != strict:
         others = placement.other_write_replicas
-        healthy = placement.healthy_plan = PutPlan(placement, peers.own_number, others, {}, [], [], strict)
+        healthy = placement.healthy_plan = PutPlan(placement, peers.hosts, peers.own_number, others, {}, [], [], strict)
     return healthy
 
 
@@ -72,12 +73,16 @@ def _plan(peers: Peers, placement: Placement, strict: bool, own_replica: int, as
     if strict:  # A strict put has no fallbacks, so send it even to replicas that are suspected to have failed.
         connected = tuple([member for member in others if peers.connected(member)])
         unreachable = [member for member in others if member not in connected]
-        return PutPlan(placement, own_replica, connected, {}, unreachable, unusable, True)
+        return PutPlan(placement, peers.hosts, own_replica, connected, {}, unreachable, unusable, True)
     to_replace = unusable.copy()
     if as_fallback:
         # Stand in for the replica on this host, if there is one, so that the host counts once.
-        host = peers.host_of(peers.own_number)
-        beside = [one for one in others if peers.host_of(one) == host] if _spans_hosts(peers, placement) else []
+        host = peers.hosts.get(peers.own_number)
+        beside = (
+            [one for one in others if peers.hosts.get(one) == host]
+            if spans_hosts(placement.read_replicas, peers.hosts)
+            else []
+        )
         own_replica = [*beside, *to_replace, *placement.read_replicas][0]
         to_replace = [member for member in to_replace if member != own_replica]
     hinted: dict[int, int] = {}
@@ -89,7 +94,7 @@ def _plan(peers: Peers, placement: Placement, strict: bool, own_replica: int, as
             direct.append(replica)
         else:
             without_fallback.append(replica)
-    return PutPlan(placement, own_replica, tuple(direct), hinted, without_fallback, unusable, False)
+    return PutPlan(placement, peers.hosts, own_replica, tuple(direct), hinted, without_fallback, unusable, False)
 
 
 def next_fallback(peers: Peers, placement: Placement, replica: int, chosen: list[int], asked: list[int]) -> int:
@@ -98,18 +103,13 @@ def next_fallback(peers: Peers, placement: Placement, replica: int, chosen: list
     If the replicas are on different hosts, it shares no host with another copy, so that W copies are on W hosts.
     """
     holders = [peers.own_number, *chosen, *[member for member in placement.write_replicas if member != replica]]
-    hosts = [peers.host_of(member) for member in holders] if _spans_hosts(peers, placement) else []
+    hosts = [peers.hosts.get(member) for member in holders] if spans_hosts(placement.read_replicas, peers.hosts) else []
     for member in placement.fallbacks:
         if (
             member not in holders
             and member not in asked
             and peers.usable(member)
-            and peers.host_of(member) not in hosts
+            and peers.hosts.get(member) not in hosts
         ):
             return member
     return 0
-
-
-def _spans_hosts(peers: Peers, placement: Placement) -> bool:
-    """True if there are several replicas, each on a host of its own."""
-    return 1 < len(placement.read_replicas) == len({peers.host_of(member) for member in placement.read_replicas})

@@ -13,7 +13,7 @@ distinct nodes, and the unreachable replicas get hints. A strict put, which allo
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 WAIT: Final = 0
@@ -98,7 +98,12 @@ class JointPutTally:
     """Counts copies on both sides."""
 
     def __init__(
-        self, needed: Sequence[int], sides: Sequence[Sequence[int]], replica_of: dict[int, int], gone: Sequence[int]
+        self,
+        needed: Sequence[int],
+        sides: Sequence[Sequence[int]],
+        replica_of: dict[int, int],
+        gone: Sequence[int],
+        hosts: Mapping[int, str] | None = None,
     ) -> None:
         """`needed` has the W of each side, and `gone` the unreachable replicas that have no fallback."""
         assert len(needed) == len(sides) and min(needed) >= 1
@@ -109,15 +114,30 @@ class JointPutTally:
         self.covered: list[int] = []
         """For each acknowledged copy, the replica that it counts for."""
         self.gone = list(gone)
+        self.hosts = hosts or {}
 
     def suffice(self, awaited: Sequence[int]) -> bool:
         """True if every side has W copies once the nodes `awaited` have acknowledged too."""
         covered = self.covered + [self.replica_of[member] for member in awaited]
-        return all(copies_on(side, covered, self.gone) >= w for side, w in zip(self.sides, self.needed, strict=True))
+        return all(
+            copies_on(side, covered, self.gone, self.hosts) >= w
+            for side, w in zip(self.sides, self.needed, strict=True)
+        )
 
 
-def copies_on(side: Sequence[int], covered: list[int], gone: Sequence[int]) -> int:
-    """How many of the copies for the replicas `covered` count for `side`, which borrows one for each that is `gone`."""
-    own = sum(replica in side for replica in covered)
-    elsewhere = sum(replica not in side for replica in covered if replica)
-    return own + min(elsewhere, sum(replica in side for replica in gone))
+def copies_on(side: Sequence[int], covered: list[int], gone: Sequence[int], hosts: Mapping[int, str]) -> int:
+    """How many of the copies for the replicas `covered` count for `side`, which borrows one for each that is `gone`.
+
+    A side whose replicas are on different hosts borrows only from hosts that it has not counted yet.
+    """
+    own = [replica for replica in covered if replica in side]
+    elsewhere = [replica for replica in covered if replica and replica not in side]
+    lendable = len(elsewhere)
+    if gone and spans_hosts(side, hosts):
+        lendable = len({hosts.get(replica) for replica in elsewhere} - {hosts.get(replica) for replica in own})
+    return len(own) + min(lendable, sum(replica in side for replica in gone))
+
+
+def spans_hosts(replicas: Sequence[int], hosts: Mapping[int, str]) -> bool:
+    """True if there are several replicas, each on a host of its own."""
+    return 1 < len(replicas) == len({hosts.get(replica) for replica in replicas})

@@ -5,7 +5,8 @@ fewer than W of those may be missing.
 
 With fallbacks, a write may be a hint on any member, and may end up on fewer than W nodes. A slow replica and its
 fallback can both acknowledge it, and then the fallback drops its hint. So only min(W // 2 + 1, N − 1) nodes are sure to
-keep a write, and fewer members than that may be missing.
+keep a write, and fewer members than that may be missing. If those nodes are sure to be on different hosts, all members
+of a host count as one.
 
 A bootstrapping member counts as missing, because it has lost its hints too. So does one that is receiving hints: a hint
 may arrive after that member is backed up, and be deleted before its sender is.
@@ -18,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
+from quorate.base.feature_level import LEVEL_0_12
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.metadata.contents import ClusterMetadata
@@ -51,10 +53,10 @@ def _uncovered(
     replicated: dict[Quorum, None] = {}
     for bucket, quorum in metadata.quorums().items():
         near = members[region_of(ring, placements.of(0, quorum.scheme).sides[0][0])]
-        incomplete = sum(number in receiving or bool(copies.get(number, everything)) for number in near)
+        incomplete = [number for number in near if number in receiving or copies.get(number, everything)]
         if properties.get(bucket, properties[DEFAULTS]).strict or len(near) <= quorum.before.n:
             replicated[quorum] = None
-        elif incomplete >= _copies_that_stay(quorum.before):
+        elif _copies_among(incomplete, near, quorum, metadata) >= _copies_that_stay(quorum.before):
             return [True] * ring.partitions
 
     def covered(partition: int) -> bool:
@@ -69,6 +71,16 @@ def _uncovered(
         return True
 
     return [not covered(partition) for partition in everything]
+
+
+def _copies_among(members: list[int], near: list[int], quorum: Quorum, metadata: ClusterMetadata) -> int:
+    """The most copies of one write that `members` can hold. `near` lists all members of their region."""
+    hosts = {member.number: member.host for member in metadata.ring.members}
+    has_enough_hosts = len({hosts[number] for number in near}) >= quorum.before.n
+    # Earlier releases choose fallbacks on any host, and a host that is still joining has no old replicas.
+    if has_enough_hosts and metadata.level >= LEVEL_0_12 and metadata.ring.transition is None:
+        return len({hosts[number] for number in members})
+    return len(members)
 
 
 def _copies_that_stay(quorum: Quorum) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from typing import Any
 
+from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum import coordinator
 from quorate.dynamo.quorum.forward import ForwardTarget
 from quorate.dynamo.quorum.put_operation import PutOperation
@@ -184,3 +185,8 @@ def one_side_is_enough(patches: Patches) -> None:
 
 def _nobody(argument: object, durable: bool) -> None:
     pass
+
+
+@mutant("Two workers of one host count as two copies.", ("D",), unseen_because="no seed loses a whole host's disks")
+def a_host_counts_twice(patches: Patches) -> None:
+    patches.replace(Peers, "hosts", property(lambda self: {}))
