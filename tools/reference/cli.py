@@ -24,7 +24,7 @@ _SIGNALS: Final = """
 
 | signal | effect on a node |
 |---|---|
-| SIGTERM, SIGINT | Turns unready, ends blocking pops, and serves other commands for half a second. \
+| SIGTERM, SIGINT | Turns unready, disconnects clients that pop, and serves other commands for half a second. \
 Completes running requests for up to two seconds, flushes to disk and exits. It waits 20 s more \
 for [pops in doubt](../build/retries.md#pops-during-failures). A second signal ends it immediately, and loses no \
 acknowledged write. |

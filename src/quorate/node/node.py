@@ -423,7 +423,7 @@ class Node:
         ring_service.on_ring += [self.scrub.on_ring, self.strays.wake]
         self.held_keys = HeldKeys(self.coordinator, self.missed.meet)
         self.staleness = Staleness(self.coordinator).ask
-        self.readiness = Readiness(self.coordinator, ring_service.gossip.facts_of, self.groups.loads)
+        self.readiness = Readiness(self.coordinator, ring_service.gossip.facts_of, self.groups)
         self.inspection = Inspection(
             self.coordinator,
             self.anti_entropy.report,

@@ -4,7 +4,7 @@ Start: lock the data directory, determine the identity (a joining node waits for
 write anything: open the store, build the node, serve, and emit "ready". A refused start prints one line with the cause
 and the next step, exits with code 1, and leaves nothing half created.
 
-Stop (SIGTERM, SIGINT, or the end of stdin with `--attached`): turn unready, end blocking pops, and hand over the leads.
+Stop (SIGTERM, SIGINT, or the end of stdin with `--attached`): turn unready, stop popping, and hand over the leads.
 Then stop accepting clients, finish requests in flight for at most `DRAIN_MS`, finish those that peers have forwarded,
 cancel all timers, and close the store cleanly. A second signal ends the process immediately, which the store survives
 like any crash.
@@ -69,6 +69,7 @@ from quorate.server.cluster.identity import establish, identify, refuse_retired
 from quorate.server.cluster.joining import check_membership, wait_to_be_joined
 from quorate.server.cluster.ring_followers import RingCopy, SecretsInUse, credentials_of
 from quorate.server.cluster.upgrading import upgrade_directory
+from quorate.server.cluster.waiting_health import health_answered
 from quorate.server.configuration import NodeConfiguration, cache_bytes
 from quorate.server.directory.data_directory import (
     DataDirectory,
@@ -133,8 +134,7 @@ def run_node(
                 return process.start()
             except DamagedStore as damage:
                 healing = process.healing
-                assert healing is not None, "only a store on a disk can be damaged"
-                healing.rebuild(damage)
+                uvloop.run(process.heal(damage))
             # Let the garbage collector free the stopped node's objects, or its caches would stay in memory.
             gc.unfreeze()
 
@@ -191,6 +191,12 @@ class NodeProcess:
             self._events = EventWriter(standing.identity.name)
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
                 return runner.run(self._run(clients, web))
+
+    async def heal(self, damage: DamagedStore) -> None:
+        """Rebuild the store, and answer health checks meanwhile, or a liveness probe would end a long rebuild."""
+        assert self.healing is not None, "only a store on a disk can be damaged"
+        async with health_answered(self._standing.listen["http"], self._tls, lambda: "rebuilding its damaged store"):
+            await asyncio.to_thread(self.healing.rebuild, damage)
 
     async def _run(self, clients: socket.socket, web: socket.socket) -> int:
         loop = asyncio.get_running_loop()
@@ -263,6 +269,7 @@ class NodeProcess:
         connect, waiting = cast(Callable[[], asyncio.Protocol], resp.connect), min(BACKLOG, self._files // 4)
         client_server = await open_port("redis", clients, connect, waiting, self._tls, node.count)
         web_server = await open_port("http", web, http, min(BACKLOG, self._files // 32), self._tls, node.count)
+        node.ports.tasks.add("readiness", node.readiness.check_until_ready, 0)
         self._report_ready()
         await self._stopping.wait()
         await _close((client_server, web_server), resp, http, node)

@@ -575,11 +575,16 @@ class RespConnection(Client):
                 and (not self._closing or self._parser.repeats)
                 and not self.runs_alone
             ):
+                refuses_pops = self.server.is_stopping and not self._parser.repeats  # An EXEC runs to its end.
                 arguments = next_command()
                 if arguments is None:
                     if self._reading_paused:
                         return self._end_pause(commands_run)
                     self._note_partial(commands_run)
+                    return False
+                if refuses_pops and self.server.may_pop(arguments):
+                    # The worker could not record its job in time. Libraries retry after a close, not after an error.
+                    self.close_after_replies()
                     return False
                 commands_run += 1
                 self._run(arguments)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final, cast
 
@@ -42,6 +43,7 @@ from quorate.interface.reports.command_log import CommandLog
 from quorate.interface.reports.compaction import Compactions
 from quorate.interface.store import Store
 
+_POPS: Final = re.compile(rb"pop(min|max|lpush)?\b|lmove|getdel|xreadgroup", re.IGNORECASE)
 _STALL_MS: Final = 150.0
 """If the periodic sweep is later than this, the event loop has stalled."""
 
@@ -118,7 +120,7 @@ class RespListener:
         self.scan_cursors = ScanCursors(store, limits.SCAN_CURSORS_MAX)
         self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
         self.scripts, self.libraries = Scripts(), Libraries(store, self.database)
-        self.is_stopping = False  # Blocking commands then pop nothing, and other commands still run.
+        self.is_stopping = False  # No pop starts then, but other commands still run.
         self.pops_in_flight = 0  # Pops whose elements are neither delivered nor requeued yet.
         self.connections: dict[int, Client] = {}  # By client id, oldest first.
         self._strangers: dict[int, Client] = {}  # The connections that are evicted first.
@@ -210,6 +212,18 @@ class RespListener:
             self.store.notifications.ask(question, reply)
         else:
             reply([])
+
+    def may_pop(self, arguments: list[bytes]) -> bool:
+        """True if a command is a pop, or runs Lua code that names one. A function that is not cached counts as one."""
+        name, script = arguments[0].lower(), b"".join(arguments[1:2])
+        text: bytes | None = name
+        if name == b"eval":
+            text = script
+        elif name == b"evalsha":
+            text = self.scripts.body_of(script.lower()) or b""
+        elif name == b"fcall":
+            text = self.libraries.cached_code(script)
+        return text is None or _POPS.search(text) is not None
 
     def admit(self, connection: Client) -> bool:
         """Register a new connection, or return False. At the limit, the oldest unauthenticated one is evicted."""

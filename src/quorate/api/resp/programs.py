@@ -7,7 +7,6 @@ changes of keys.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -35,7 +34,6 @@ from quorate.values.transactions.protocol import LeaderKeys
 _ARGUMENTS_MAX: Final = 1_024
 _RESOLVE_MS: Final = 2 * limits.REQUEST_TIMEOUT_DEFAULT_MS
 """How long after its start a single command asks for an unknown outcome."""
-_POPS: Final = re.compile(rb"pop|lmove|getdel|xreadgroup", re.IGNORECASE)
 
 
 class Program(msgspec.Struct, array_like=True, gc=False):
@@ -140,11 +138,8 @@ async def _send(call: Call, keys: Sequence[Key], only_reads: bool, program: Prog
 
 def _keeps_resolving(call: Call, program: Program, otherwise: Callable[[], bool]) -> bool:
     """Give a program with an unknown outcome as much time as a pop, if its text suggests one."""
-    scripts = call.connection.server.scripts
-    texts = [
-        scripts.body_of(text.lower()) or text for one in [*program.commands, program.command] for text in one or ()
-    ]
-    if call.on_pop is not None and any(map(_POPS.search, texts)):
+    commands = [program.command] if program.command else program.commands
+    if call.on_pop is not None and any(map(call.connection.server.may_pop, commands)):
         call.on_pop()
     return otherwise()
 

@@ -88,7 +88,7 @@ def wait_to_be_joined(configuration: NodeConfiguration, directory: DataDirectory
         watch_stop(asyncio.get_running_loop(), stopping, attached)
         waiting = Waiting(application, EventWriter(candidacy.name).emit)
         address = addresses_of_new(configuration, application.settings.password)[0]["http"]
-        async with health_answered(address, tls, lambda: waiting.doing):
+        async with health_answered(address, tls, lambda: f"not yet a member of a cluster. It is {waiting.doing}"):
             return await waiting.run(stopping)
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

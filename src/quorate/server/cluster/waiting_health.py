@@ -1,4 +1,4 @@
-"""/healthz and /readyz of a node that waits to be joined: it is alive, and not ready.
+"""/healthz and /readyz of a node that waits to be joined, or rebuilds its store: it is alive, and not ready.
 
 Otherwise Kubernetes would restart it again and again, and an operator could not tell a node that waits from
 one that hangs. Every other call gets the same 503. "Not found" would be wrong: this node cannot know.
@@ -34,7 +34,7 @@ class _NoStore:
         self._doing = doing
 
     def lacking(self) -> str:
-        return f"this node is not yet a member of a cluster. It is {self._doing()}"
+        return f"this node is {self._doing()}"
 
     def count(self, event: str) -> None:
         """Ignore the event, because a waiting node has no metrics."""

@@ -34,7 +34,7 @@ DRAIN_MS: Final = 2_000
 POPS_DRAIN_MS: Final = 20_000
 """How long a stopping node waits for in-doubt pops and transactions. The files in `deploy/` allow 30 s for a stop."""
 _RECORDING_S: Final = 0.5
-"""How long a stopping node serves after its last blocking pop, so that workers can record their jobs."""
+"""How long a stopping node serves after its last pop, so that workers can record their jobs."""
 _LOOK_AGAIN_S: Final = 0.02
 _LAST_BYTES_S: Final = 0.1
 """A final wait for TLS connections, because the event loop does not report when their last 64 KiB are sent."""
@@ -112,7 +112,7 @@ def _words(error: OSError, port: int) -> str:
 
 
 async def wind_down(server: RespServer, hand_over: Callable[[], bool]) -> None:
-    """End blocking pops and hand over this node's leads, while other commands still run.
+    """Stop popping and hand over this node's leads, while other commands still run.
 
     A worker may pop a job on one connection and record it on another, so all connections must outlast the last pop.
     """

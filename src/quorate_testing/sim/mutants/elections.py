@@ -1,11 +1,14 @@
-"""Planted bugs in the rules that choose a group's leader, and that let a majority go on after a power failure."""
+"""Planted bugs in the rules that choose a group's leader, and that let a majority go on after a restart."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from quorate.api.resp.listener import RespListener
+from quorate.node.admin.reports.readiness import Readiness
 from quorate.node.consistent.groups.election import SILENT_MS, Election
 from quorate.node.consistent.groups.leader import Leader
+from quorate.node.consistent.groups.loads import Loads
 from quorate.node.consistent.votes import RegisterVotes
 from quorate_testing.sim.mutants.groups import CHECKS, SCENARIO
 from quorate_testing.sim.mutants.patches import Patches
@@ -52,3 +55,18 @@ def a_stalling_voter_takes_the_lead(patches: Patches) -> None:
 @mutant("A voter that has lost the lead competes again immediately.", ("A",), unseen_because=ONLY_SLOWER)
 def a_deposed_leader_does_not_back_off(patches: Patches) -> None:
     patches.replace(Election, "on_deposed", lambda self: None)
+
+
+@mutant("A rebooted node is ready before it can vote.", ("A",), unseen_because=ONLY_SLOWER)
+def a_node_is_ready_without_its_votes(patches: Patches) -> None:
+    patches.replace(Readiness, "_awaits_votes", lambda self, waited_ms: False)
+
+
+@mutant("A restarted node is ready before it has its groups' writes.", ("A",), unseen_because=ONLY_SLOWER)
+def a_node_is_ready_before_it_catches_up(patches: Patches) -> None:
+    patches.replace(Loads, "is_catching_up", lambda self: False)
+
+
+@mutant("A stopping node hands out jobs that workers cannot record.", CHECKS, unseen_because=SCENARIO)
+def a_stopping_node_pops(patches: Patches) -> None:
+    patches.replace(RespListener, "may_pop", lambda self, arguments: False)

@@ -57,7 +57,9 @@ def a_feed_lists_each_key_once(patches: Patches) -> None:
     genuine = patches.replace(Feed, "changes", changes)
 
 
-@mutant("A retried DeleteTable deletes a new table of that name.", ("once",), unseen_because="no seed repeats a deletion")
+@mutant(
+    "A retried DeleteTable deletes a new table of that name.", ("once",), unseen_because="no seed repeats a deletion"
+)
 def a_retry_deletes_the_next_table(patches: Patches) -> None:
     find = completions.table_to_delete
     patches.replace(

@@ -111,6 +111,11 @@ class Libraries:
             raise CallerError("Function not found")
         return self._functions[name.lower()]
 
+    def cached_code(self, name: bytes) -> bytes | None:
+        """The code of a function's library, as this node last read it."""
+        found = self._functions.get(name.lower())
+        return None if found is None else found[2]
+
     async def change(self, session: Session, change: Callable[[Sequence[Library]], list[Library]] | None) -> None:
         """Replace the libraries by the result of `change`, which may run several times. None deletes them all."""
 

@@ -11,6 +11,7 @@ together. Nor do suspicions of the failure detector, because under overload they
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from ipaddress import ip_address
 from typing import Final
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
@@ -18,17 +19,20 @@ from quorate.dynamo.gossip.gossip import MemberFacts
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.consistent.groups.loads import Loads
+from quorate.node.consistent.groups.service import Groups
 
 PATIENCE_MS: Final = 5_000.0
 """How long after its start, or its first link, a node waits for members that may have hints for it."""
+LONG_PATIENCE_MS: Final = 40_000.0
+"""How long a starting node waits for its votes, and for members with DNS names, which Kubernetes caches for 30 s."""
+_CHECK_MS: Final = 500.0
 
 
 class Readiness(Component):
-    def __init__(self, node: NodeContext, facts_of: Callable[[int], MemberFacts | None], loads: Loads) -> None:
+    def __init__(self, node: NodeContext, facts_of: Callable[[int], MemberFacts | None], groups: Groups) -> None:
         super().__init__(node)
         self._facts_of = facts_of
-        self._loads = loads
+        self._groups = groups
         self._was_ready = False
         """Stays true, so that a new bucket or another node's failure does not make this node unready."""
         self.is_stopping = False
@@ -44,6 +48,10 @@ class Readiness(Component):
             self._began_ms = self._ports.clock.monotonic_ms()
         self._awaited.pop(member, None)
 
+    def check_until_ready(self) -> float | None:
+        """A task's step, which lets the node catch up and become ready even if no probe asks."""
+        return _CHECK_MS if self.lacking() and not self._was_ready else None
+
     def lacking(self) -> str:
         """The reason why clients should use another node; empty if this one is ready."""
         if self.is_stopping:
@@ -58,19 +66,34 @@ class Readiness(Component):
             return "the migration from an earlier release needs a majority of the members. Start them with this version"
         if self._is_cut_off():
             return f"too few replicas can be reached. Not connected: {self._names(self._peers.disconnected)}"
-        if self._awaited and self._ports.clock.monotonic_ms() - self._began_ms < PATIENCE_MS:
+        waited_ms = self._ports.clock.monotonic_ms() - self._began_ms
+        if self._awaited and waited_ms < self._patience_ms():
             awaited = self._names(self._awaited)
             return f"this node has just connected, and waits a moment for {awaited}, which may have writes for it"
         missed = self._missed_writes() if self._may_step_aside() else ""
+        if not missed and self._awaits_votes(waited_ms):
+            return "this node may have lost `conflicts=none` writes, and waits for the other replicas"
         self._was_ready = self._was_ready or not missed
         return missed
+
+    def _patience_ms(self) -> float:
+        """After a restart, an outdated DNS entry can hide a running member. The next node must not stop meanwhile."""
+        addresses = [member.peer_address for member in self._view.ring.members if member.number in self._awaited]
+        return LONG_PATIENCE_MS if not self._was_ready and any(map(_needs_dns, addresses)) else PATIENCE_MS
+
+    def _awaits_votes(self, waited_ms: float) -> bool:
+        """True while a starting node cannot vote. The wait is bounded if the node can serve some keys anyway."""
+        if self._was_ready or not self._view.has_registers or self._groups.can_vote():
+            return False
+        serves_nothing = self._view.bucket(DEFAULTS).serialised and not self._groups.takes_part()
+        return not self._read_only_mode.no_growth and (serves_nothing or waited_ms < LONG_PATIENCE_MS)
 
     def _missed_writes(self) -> str:
         if not self._bootstrap.lacks_writes():
             # Groups leave no hints, so only a comparison finds their missed writes. A full disk cannot store them.
-            if self._was_ready or self._read_only_mode.no_growth or not self._loads.is_catching_up():
+            if self._was_ready or self._read_only_mode.no_growth or not self._groups.loads.is_catching_up():
                 return ""
-            self._loads.compare_soon()
+            self._groups.loads.compare_soon()
             return "this node is fetching the `conflicts=none` writes that it has missed"
         if self._bootstrap.partitions:
             return f"{len(self._bootstrap.partitions)} partitions are being filled from the other replicas"
@@ -101,3 +124,12 @@ class Readiness(Component):
 
     def _names(self, numbers: Iterable[int]) -> str:
         return ", ".join(self._peers.names(sorted(numbers)))
+
+
+def _needs_dns(address: str) -> bool:
+    host = address.rpartition(":")[0].strip("[]")
+    try:
+        ip_address(host)
+    except ValueError:
+        return host not in ("", "localhost")
+    return False

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.base.read_only import Cause
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.admin.reports.readiness import PATIENCE_MS
+from quorate.node.admin.reports.readiness import LONG_PATIENCE_MS, PATIENCE_MS
+from tests.planted_bugs import caught
+from tests.unit import small_cluster
 from tests.unit.bootstrap_cluster import KEYS, come_back_empty, filled, stocked, until_filled
+from tests.unit.node.consistent.groups.group_cluster import GroupCluster
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -150,3 +154,46 @@ def test_a_restarted_node_compares_its_consistent_keys_before_it_is_ready() -> N
     assert "conflicts=none" in seen[-1]
     cluster.kill(1)
     assert 3 in ready(cluster)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("rebooted", [(2, 3), (1, 2, 3)])
+def test_after_a_power_failure_a_node_is_ready_when_it_serves(rebooted):
+    cluster = GroupCluster()
+    for number in 1, 2, 3:
+        cluster.kill(number)
+        cluster.engines[number].lose_power()
+    cluster.come_back(*rebooted)
+    until_ms = cluster.world.now_ms + LONG_PATIENCE_MS / 2
+    while cluster.nodes[2].lacking():
+        cluster.world.run(10)
+        assert cluster.world.now_ms < until_ms
+    assert cluster.nodes[2].groups.can_vote() and cluster.values_at(2) == [b"0", b"0"]
+
+
+def test_a_restarted_node_outwaits_cached_dns_names(monkeypatch):
+    member = small_cluster.member
+    monkeypatch.setattr(small_cluster, "member", lambda n, region: replace(member(n, region), peer_address=f"n{n}:1"))
+    cluster = SmallCluster()
+    assert cluster.nodes[1].readiness.check_until_ready() is None
+    cluster.kill(3)
+    cluster.kill(2)
+    cluster.come_back(2)
+    cluster.world.run(30_000)
+    assert ready(cluster) == [1] and cluster.nodes[2].readiness.check_until_ready()
+    cluster.world.run(int(LONG_PATIENCE_MS) - 30_000)
+    assert ready(cluster) == [1, 2]
+
+
+@pytest.mark.sources
+@pytest.mark.extended
+def test_it_is_noticed_if_a_node_is_ready_without_its_votes():
+    with caught("a-node-is-ready-without-its-votes"):
+        test_after_a_power_failure_a_node_is_ready_when_it_serves((2, 3))
+
+
+@pytest.mark.sources
+@pytest.mark.extended
+def test_it_is_noticed_if_a_node_is_ready_before_it_catches_up():
+    with caught("a-node-is-ready-before-it-catches-up"):
+        test_a_restarted_node_compares_its_consistent_keys_before_it_is_ready()
