@@ -212,7 +212,7 @@ class Supervisor:
             self._say(f"{name} {retired.reason} and has stopped for good; its directory may be removed.", "yellow")
             return
         if not child.ready and not child.waits_at:
-            self._say(f"{name} did not start ({describe_exit(code)}); it has said why.", "red")
+            self._say(f"{name} did not start ({describe_exit(code)}); see its error above.", "red")
             return
         if child.killed:
             self._say(f"{name} ended ({describe_exit(code)}), as was asked.", "yellow")

@@ -54,6 +54,8 @@ class Groups:
         """The former groups that are known to have drained under this ring (`handover`)."""
         self._hurried_ms: dict[tuple[int, ...], float] = {}
         self._is_stopping = False
+        self._last_terms: list[Leader] = []
+        """The terms to hand over. Later ones stay, or nodes that stop together would pass the lead back and forth."""
         self._task = node.ports.tasks.add("group-leaders", self._look)
         self._store.on_awaited = self._on_awaited
         self._store.on_gap = self.loads.forget
@@ -157,9 +159,13 @@ class Groups:
 
     def hand_over(self) -> bool:
         """Ask other voters to lead this node's groups, because it is about to stop. Repeat it until it returns True."""
-        self._is_stopping = is_done = True
+        if not self._is_stopping:
+            self._is_stopping = True
+            self._last_terms = [group.leader for group in self.groups.values() if group.leader is not None]
+        is_done = True
         for voters, group in self.groups.items():
-            if group.leader is not None and (successor := group.leader.successor()):
+            leader = group.leader
+            if leader is not None and leader in self._last_terms and (successor := leader.successor()):
                 self._node.peers.send(successor, Hurry(self._version, voters, group.tail.promised))
                 is_done = False
         return is_done

@@ -100,6 +100,14 @@ def test_a_stopping_node_hands_over_its_lead_for_good():
     assert cluster.nodes[1].groups.hand_over() and cluster.leaders() == [2]
 
 
+def test_nodes_that_stop_together_hand_over_once():
+    cluster = GroupCluster()
+    write_for(cluster, 100, (1,))
+    assert [node.groups.hand_over() for node in cluster.nodes.values()] == [False, True, True]
+    cluster.world.run(200)
+    assert cluster.leaders() == [2] and all(node.groups.hand_over() for node in cluster.nodes.values())
+
+
 @pytest.mark.sources
 def test_each_scenario_notices_its_bug():
     with caught("a-late-reply-causes-a-takeover"):
