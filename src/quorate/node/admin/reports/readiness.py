@@ -11,7 +11,6 @@ together. Nor do suspicions of the failure detector, because under overload they
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from ipaddress import ip_address
 from typing import Final
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
@@ -127,9 +126,6 @@ class Readiness(Component):
 
 
 def _needs_dns(address: str) -> bool:
-    host = address.rpartition(":")[0].strip("[]")
-    try:
-        ip_address(host)
-    except ValueError:
-        return host not in ("", "localhost")
-    return False
+    host = address.rpartition(":")[0]
+    is_ip_address = ":" in host or host.replace(".", "").isdigit()
+    return not is_ip_address and host not in ("", "localhost")
