@@ -337,6 +337,8 @@ def test_later_members_keep_their_data_when_a_restored_founder_removes_tombstone
     founders: tuple[int, ...], machine_restarts: bool
 ) -> None:
     cluster = founders_set_back(founders, machine_restarts)
+    for node in cluster.nodes.values():  # A scrub ends with a sweep, which would collect the repaired tombstones.
+        node.ports.tasks["scrub"].stop()
     collect(cluster, *founders)
     assert cluster.counter("records_collected") == len(OLD) * len(founders), "without the others"
     cluster.heal()

@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.base.keyspace import split_name
+from quorate.node.consistent.groups.leader import CHECKPOINT_MS
 from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS
 from quorate.storage.envelope import unpack
 from quorate.values.intent_types import Pending
@@ -192,7 +193,7 @@ def test_a_replica_that_missed_the_commit_syncs_the_write_that_brings_it() -> No
     story.cluster.start(last)
     story.simulation.wait(lambda: story.cluster.machines[first].node.peers.connected(last), "")
     story.ask(lambda: story.table.command("INCRBY", story.primary, "0"), first)
-    story.pass_ms(50)
+    story.pass_ms(int(2 * CHECKPOINT_MS) + 50)  # One checkpoint syncs the entry, and the next one applies it.
     assert (pending_in(story.synced(last, story.primary)) or Pending()).commit_records
 
 
