@@ -17,9 +17,11 @@ from quorate.cli.inspection.problems import problems_of
 from quorate.cli.recovery.restore_checks import with_trace
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.interface.store import Admin, BucketEpochStep, MembershipChange
+from quorate.net.messages import PeerMessage
 from quorate.node.node import Node
 from quorate.replica.registers.emptied_note import EMPTIED_KEY
 from quorate.replica.registers.traced_buckets import TRACES_KEY
+from quorate.replica.tombstones.messages import HoldsTreesAsk
 from tests.guarantees.support.transfers import ACCEPT, EU, TransferCluster, named
 from tests.unit import small_cluster
 from tests.unit.bootstrap_cluster import set_bucket
@@ -448,7 +450,14 @@ def test_founders_and_newcomers_have_no_note() -> None:
 @pytest.mark.slow
 def test_all_replicas_are_emptied_while_former_ones_still_have_some_keys() -> None:
     """Former replicas drop their copies one by one after a move, and hand the rest to the emptied ones."""
-    cluster = TransferCluster()
+
+    class KeyByKey(TransferCluster):
+        def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
+            if isinstance(message, HoldsTreesAsk):  # If their trees were confirmed, both keys would go at once.
+                message = replace(message, entries=[])
+            super().transmit(sender, target, message)
+
+    cluster = KeyByKey()
     set_bucket(cluster, b"b", regions="us")
     cluster.until_steady()
     cluster.transfer()
