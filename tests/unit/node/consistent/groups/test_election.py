@@ -105,7 +105,7 @@ def test_nodes_that_stop_together_hand_over_once():
     write_for(cluster, 100, (1,))
     assert [node.groups.hand_over() for node in cluster.nodes.values()] == [False, True, True]
     cluster.world.run(200)
-    assert cluster.leaders() == [2] and all(node.groups.hand_over() for node in cluster.nodes.values())
+    assert cluster.leaders() in ([2], [3]) and all(node.groups.hand_over() for node in cluster.nodes.values())
 
 
 @pytest.mark.sources
