@@ -12,7 +12,6 @@ from quorate.api.resp.commands import (
     bitmaps,
     blocking,
     clients,
-    cluster,
     connection,
     expiry,
     generic,
@@ -25,13 +24,13 @@ from quorate.api.resp.commands import (
     native,
     pubsub,
     scripts,
-    sentinel,
     sets,
     sorted_sets,
     streams,
     strings,
     transactions,
 )
+from quorate.api.resp.commands.discovery import cluster, sentinel
 from quorate.api.resp.programs import at_leader
 
 _TYPES = (strings, bitmaps, hashes, sets, sorted_sets, geo, lists, blocking, streams, hyperloglogs)
