@@ -50,6 +50,8 @@ def extended(command: list[bytes], reply: Any) -> Any:
         return with_elements(reply)
     if command[0] == b"KV.RANGE" and b"VALUES" in command:
         return [reply[0], [[name, with_elements(got), *ADDED] for name, got in reply[1]], *ADDED]
+    if command[0] == b"KV.SNAPSHOT" and command[2] in (b"READ", b"ROWS"):
+        return [reply[0], [with_elements(row) for row in reply[1]], *ADDED]
     return reply + ADDED
 
 
@@ -141,6 +143,10 @@ def test_commands_on_values(later: str, tmp_path: Path) -> None:
     cli("delete", "cli", "{t}a")
     cli("put", "exact", "cli", "one")
     cli("put", "exact", "cli", "two", "--if-absent", code=7)
+    assert b'"cli"' in cli("export", "exact")
+    assert cli("export", "unused", code=4) == b""
+    cli("bucket", "load", "loaded", str(tmp_path / "out.jsonl"))
+    assert cli("get", "loaded", "{t}a") == b"one"
     cli("backup", str(tmp_path / "backup"))
     cli("restore", str(tmp_path / "backup"), "--bucket", "copy", "--as", "restored")
     assert cli("get", "restored", "{t}a") == b"one"
@@ -151,6 +157,7 @@ def test_commands_on_values(later: str, tmp_path: Path) -> None:
     [
         *("status", "ring", "members", "transfers", "hints", "repair", "staleness", "where exact k", "user list"),
         *("bucket list", "bucket show exact", "bucket set other ttl=5", "weight n1 2 --plan-only"),
+        *("tasks", "compact", "repair cli"),
     ],
 )
 def test_commands_of_operators(later: str, line: str) -> None:

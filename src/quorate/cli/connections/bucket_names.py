@@ -16,7 +16,7 @@ def has_properties(link: Link, bucket: bytes) -> bool:
 
 def may_hold_keys(link: Link, bucket: bytes) -> bool:
     try:
-        cursor, keys = link.command("KV.KEYS", bucket, "LIMIT", 1)
+        cursor, keys, *_ = link.command("KV.KEYS", bucket, "LIMIT", 1)
     except (CallerError, Unavailable):  # The user may lack the right to list the bucket's keys.
         return True
     return bool(cursor or keys)

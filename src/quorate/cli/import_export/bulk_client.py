@@ -98,12 +98,14 @@ class BucketSource:
         command = Command("KV.SNAPSHOT", head, list, Safety.READ, slot)
         try:
             with old_nodes_refused():
-                following, rows = await self.access.calls.execute(command, self.bucket, None)
+                following, rows, *_ = await self.access.calls.execute(command, self.bucket, None)
         except (OldNode, Unavailable):  # The keys alone take less time to list, and every release can list them.
             keys, cursor = await self.access.bucket(self.bucket).keys_page("", LIST_PAGE_KEYS_MAX, cursor)
             return [(key, []) for key in keys], cursor
         self._last_key = rows[-1][0] if rows else self._last_key
-        found = [(key.decode("utf-8", "surrogateescape"), [read_value(*one) for one in values]) for key, values in rows]
+        found = [
+            (key.decode("utf-8", "surrogateescape"), [read_value(*one) for one in values]) for key, values, *_ in rows
+        ]
         return found, following.decode()
 
     async def get(self, key: str) -> list[Value]:
@@ -191,7 +193,7 @@ class BucketSink:
         """Return the values of `key`. A very large collection is returned as empty bytes. Raises `QuorateError`."""
         command = self._directed(commands.get_command(self._bucket, key, None))
         try:
-            _, siblings = await self._calls.execute(command, self._bucket, None)
+            _, siblings, *_ = await self._calls.execute(command, self._bucket, None)
         except CallerError as error:
             if TOO_LARGE_FOR_ONE_VALUE not in str(error):
                 raise

@@ -174,8 +174,8 @@ class WholeExport:
         self.out.truncate()
         cursor, keys = b"", 0
         while True:
-            cursor, rows = await self._read("READ", number, cursor)
-            for key, values in rows:
+            cursor, rows, *_ = await self._read("READ", number, cursor)
+            for key, values, *_ in rows:
                 if values:
                     self._write_line(write_line(key, [read_value(*value) for value in values]))
                 else:
