@@ -7,6 +7,7 @@ reply `?` is an unknown outcome. In a bucket such as `none to siblings`, the reg
 from __future__ import annotations
 
 import ast
+from functools import partial
 from itertools import permutations
 
 import pytest
@@ -495,3 +496,17 @@ def test_the_search_forgets_a_key_only_if_all_of_it_has_surely_expired(written_m
     }
     left = facts.without_expired_keys(frozenset({permanent, *expiring}), facts.Moment(now_ms, now_ms))
     assert left == {permanent, *(expiring if stays else ())}
+
+
+@pytest.mark.parametrize(
+    ("options", "expiry_ms", "may_remain"), [(["IF-LISTED"], 100, True), (["IF-LISTED"], 200, False), ([], 100, False)]
+)
+def test_a_flush_skips_only_keys_that_have_expired_by_some_clock(options, expiry_ms, may_remain):
+    operation, skewed = partial(Operation, ttls_ms={"key": 0}), Moment(80, 120)
+    history = [
+        operation((("INCRBY", "key", "1"),), [1], round=1, clock=Moment(1, 2)),
+        operation((("PEXPIREAT", "key", str(expiry_ms)),), [1], round=2, clock=Moment(3, 4)),
+        operation((("DEL", "key", *options),), any_reply=True, round=3, clock=skewed),
+        operation((("GET", "key"),), ["1"], round=4, clock=skewed),
+    ]
+    assert explain(history).unexplained is (None if may_remain else history[-1])

@@ -131,13 +131,13 @@ class Clients:
         connection.send(pipeline, answered)
 
     def flush(self, number: int, subjects: Sequence[Subject], then: Callable[[], None]) -> None:
-        """FLUSHALL is a delete of each key and each twin."""
+        """FLUSHALL is a delete of each key and each twin that its listing finds."""
         connection, began = self._ports.connect(number), self._begin(0, f"c0 n{number} FLUSHALL")
 
         def answered(replies: list[Any]) -> None:
             for subject in subjects:
                 for key in (KEY, TWIN):
-                    operation = self._operation(subject, number, began, (("DEL", key),))
+                    operation = self._operation(subject, number, began, (("DEL", key, "IF-LISTED"),))
                     operation.any_reply = True
                     request = Request(operation.commands, ("flush",))
                     self._record(0, subject, request, operation, replies[0], f"c0 n{number} {subject.name} FLUSHALL")

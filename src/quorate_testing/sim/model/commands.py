@@ -263,7 +263,9 @@ def _keys(step: Step, key: Key, words: list[str]) -> object:
     match words:
         case ["EXISTS"]:
             return int(bool(key.type))
-        case ["DEL"]:
+        case ["DEL", "IF-LISTED"] if key.all and not key.type and key.choose.maybe():
+            return 0  # A flush skips a key that has expired. A node with a slower clock still shows it.
+        case ["DEL"] | ["DEL", "IF-LISTED"]:
             key.clear()
             return int(bool(key.type))
         case ["COPY", target, "REPLACE"]:
