@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -36,7 +37,8 @@ class Cluster(Story):
 
     def __init__(self, delays_ms: dict[tuple[int, int], tuple[float, float]]) -> None:
         """`delays_ms`: link → (least delay, mean of what comes on top, exponentially distributed)."""
-        super().__init__(nodes=3, durability="os")
+        with patch("quorate_testing.sim.run.has_slow_reads", return_value=False):  # Only the links may cause delays.
+            super().__init__(nodes=3, durability="os")
         for link, (least, mean) in delays_ms.items():
             self.cluster.network.links[link].set_delay(least, mean)
         for number in range(MEASURED_PUTS):

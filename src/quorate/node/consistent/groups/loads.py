@@ -68,8 +68,8 @@ class Loads:
     def is_catching_up(self) -> bool:
         """True if a partition was not compared since the node started, although enough of its voters are connected."""
         view, connected = self._node.view, self._node.peers.connected
-        schemes = {one.scheme for one in (view.bucket(DEFAULTS), *view.named().values()) if one.serialised}
-        for scheme in sorted(schemes):
+        schemes = [one.scheme for one in (view.bucket(DEFAULTS), *view.named().values()) if one.serialised]
+        for scheme in sorted(set(schemes)):
             for partition, placement in enumerate(view.placements_of(scheme)):
                 if placement.coordinates and (scheme, partition) not in self._once_complete:
                     sources = sum(connected(one) and not self.emptied.get(one) for one in placement.other_read_replicas)
