@@ -69,6 +69,9 @@ class Election:
         patience_ms = self._silence_ms() + self._peers.patience_ms(self._tail.voters)
         return self._ports.clock.monotonic_ms() - self._progress_ms > 2 * patience_ms
 
+    def has_stuck_entries(self) -> bool:
+        return bool(self._tail.entries) and self.is_leader_stuck()
+
     def on_deposed(self) -> None:
         now_ms = self._ports.clock.monotonic_ms()
         was_calm = now_ms - self._deposed_ms > CALM_MS

@@ -176,6 +176,9 @@ class GroupPath(Path):
         self._number(put)
         targets, may_lead = self._targets(put)
         challenge = Challenge(self.groups, put.placement, targets[0] if targets and may_lead else 0)
+        if is_relayed and delivery is not None and delivery.attempt and challenge.on_repeated():
+            self._on_put_unserved(challenge, put)
+            return
         policy = WriteRepeats(self.view, challenge, put, request_of(put), may_lead, is_relayed)
         forward = ForwardOperation(self.parts, put, targets, policy)
         forward.start(partial(self._on_put_unserved, challenge), self._relay_again if is_relayed else self.restart_put)

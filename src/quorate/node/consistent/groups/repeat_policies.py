@@ -46,6 +46,10 @@ class Challenge:
             return self.on_refused()
         return (is_last_third or has_target_stopped) and not self.target_stays()
 
+    def on_repeated(self) -> bool:
+        """Returns True if another leader should try a write for which its sender has already waited in vain."""
+        return self._target > 0 and self._groups.election_of(self._placement).has_stuck_entries() and self.on_refused()
+
     def target_stays(self) -> bool:
         """True if the target leads, and is merely busy."""
         return not self._is_refused and 0 < self._target == self._groups.answering_leader(self._placement)
