@@ -92,8 +92,12 @@ def empty_caches(cluster, blocked, read_ms=READ_MS):
         frames = [one for one in traceback.extract_stack() if "quorate" in Path(one.filename).parts[-6:]]
         blocked.add(" ".join(f"{Path(one.filename).stem}.{one.name}" for one in frames))
 
+    def is_busy(storage):
+        """A parked request, such as a transaction's clean-up, would lose the rows that it has just warmed."""
+        return storage.cold_reads.requests or any(tail.recent for tail in storage.tails.busy)
+
     cluster.world.run(50)
-    cluster.run_until(lambda: not any(tail.recent for one in cluster.nodes.values() for tail in one.storage.tails.busy))
+    cluster.run_until(lambda: not any(is_busy(node.storage) for node in cluster.nodes.values()))
     for number, node in cluster.nodes.items():
         node.storage.cache.clear()
         for page in list(node.storage.pages._cache):
