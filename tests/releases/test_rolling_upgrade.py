@@ -77,6 +77,7 @@ class Writers:
                 self._done[node].append(name.encode())
 
 
+@pytest.mark.timeout(600)  # It restarts nodes about ten times, which is slow while CI compiles.
 def test_a_rolling_upgrade_and_the_way_back_lose_nothing(nodes):
     def restart(node, release):
         nodes.stop(node)
