@@ -16,6 +16,7 @@ from quorate.dynamo.store.merkle import LEAVES_MAX, LEAVES_TOTAL, Forest, leaves
 from quorate.dynamo.store.trees import Trees
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.node.node import Node
+from tests.planted_bugs import caught
 from tests.unit.small_cluster import SmallCluster
 from tests.unit.tree_twin import differing, digests_in
 
@@ -386,3 +387,9 @@ def test_another_n_costs_no_walk_where_there_are_no_records_and_other_properties
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"w": "2"}, reply))
     cluster.world.run(2)
     assert all(node.trees.ready(partition, 2) for node in cluster.nodes.values() for partition in range(PARTITIONS))
+
+
+@pytest.mark.sources
+def test_a_tree_that_misses_a_removal_is_caught(bench: Bench) -> None:
+    with caught("trees-do-not-hear-of-removals"):
+        test_a_removal_is_in_the_tree(bench)
