@@ -82,7 +82,9 @@ class Readiness(Component):
 
     def _awaits_votes(self, waited_ms: float) -> bool:
         """True while a starting node cannot vote. The wait is bounded if the node can serve some keys anyway."""
-        if self._was_ready or not self._view.has_registers or self._groups.can_vote():
+        # If all nodes bootstrap, as on copied directories, each needs all others until it has finished.
+        is_comparing = bool(self._bootstrap.partitions) and not self._peers.disconnected
+        if self._was_ready or not self._view.has_registers or (self._groups.can_vote() and not is_comparing):
             return False
         serves_nothing = self._view.bucket(DEFAULTS).serialised and not self._groups.takes_part()
         return not self._read_only_mode.no_growth and (serves_nothing or waited_ms < LONG_PATIENCE_MS)

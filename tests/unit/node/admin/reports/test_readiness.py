@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.base.read_only import Cause
+from quorate.base.steps import run
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.admin.reports.readiness import LONG_PATIENCE_MS, PATIENCE_MS
@@ -197,3 +198,22 @@ def test_it_is_noticed_if_a_node_is_ready_without_its_votes():
 def test_it_is_noticed_if_a_node_is_ready_before_it_catches_up():
     with caught("a-node-is-ready-before-it-catches-up"):
         test_a_restarted_node_compares_its_consistent_keys_before_it_is_ready()
+
+
+@pytest.mark.extended
+def test_after_all_disks_were_restored_a_node_may_stop_once_all_are_ready():
+    cluster = GroupCluster()
+    for number in 1, 2, 3:
+        cluster.kill(number)
+        cluster.engines[number].data = dict(cluster.engines[number].data)
+    cluster.come_back(1, 2, 3)
+    for node in cluster.nodes.values():  # The comparison takes a while, as with real data.
+        run(node.anti_entropy.hold())
+        node.ports.scheduler.call_later(12_000, node.anti_entropy.release)
+    until_ms = cluster.world.now_ms + LONG_PATIENCE_MS / 2
+    while ready(cluster) != [1, 2, 3]:
+        cluster.world.run(1)
+        assert cluster.world.now_ms < until_ms
+    assert not any(node.bootstrap.partitions for node in cluster.nodes.values())
+    cluster.kill(3)
+    assert cluster.values_at(2) == [b"0", b"0"]
