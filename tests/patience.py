@@ -21,6 +21,13 @@ from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster, run_cli
 T = TypeVar("T")
 
 _PAUSE_S = 0.1
+PATIENT_CLIENTS = f"""\
+import functools, quorate.aio
+for module in (quorate, quorate.aio):
+    module.connect = functools.partial(module.connect, timeout_ms={PATIENT_TIMEOUT_MS})
+del functools, module, quorate
+"""
+"""Put this before a program whose text the test cannot change, such as an example of the manual."""
 
 
 def make_patient(ports: Iterable[int], password: str | None = None) -> None:

@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import Final
 
 import quorate
-from tests.conftest import EVENT_TIMEOUT_S, Cluster, clusters
+from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster, clusters
 
 _FORKS: Final = multiprocessing.get_context("forkserver")
 TTL_S: Final = 1
@@ -106,7 +106,7 @@ class Story:
         self._stopped: dict[int, int] = {}
         """Client → the counts that there were when it stopped."""
         self._node_troubles = self._trouble_nodes()
-        with quorate.connect(cluster.addresses) as db:
+        with quorate.connect(cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as db:
             db.bucket("locks").configure(conflicts="none")
         for _ in range(clients):
             self._start_client()

@@ -22,7 +22,7 @@ def test_the_password_is_asked_for(make_cluster: MakeCluster) -> None:
         quorate.connect(cluster.address(1))
     with pytest.raises(CallerError):
         quorate.connect(cluster.address(1), password="wrong")
-    with quorate.connect(cluster.address(1), password="sesame") as client:
+    with quorate.connect(cluster.address(1), password="sesame", timeout_ms=PATIENT_TIMEOUT_MS) as client:
         client.bucket("b").put("k", 1)
 
 

@@ -25,7 +25,7 @@ import quorate.aio
 from quorate.base.errors import CallerError
 from tests.background_load import Repeated
 from tests.certificates import Authority
-from tests.conftest import EVENT_TIMEOUT_S, Cluster, plan_on_free_ports, run_cli
+from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster, plan_on_free_ports, run_cli
 from tests.documents import issue_certificates
 from tests.integration.configured_node import Configured
 from tests.integration.containerfile import health_check
@@ -260,7 +260,7 @@ def test_clients_are_switched_over_on_one_port(node: Configured, tmp_path: Path)
     node.process.wait_for("ready")
     context = authority.context()
     for choice in (None, context):
-        with quorate.connect(node.client_address, ssl=choice) as db:
+        with quorate.connect(node.client_address, ssl=choice, timeout_ms=PATIENT_TIMEOUT_MS) as db:
             db.bucket("b").put("k", 1)
     port = int(node.client_address.rpartition(":")[2])
     with redis.Redis(port=port) as client, pytest.raises(redis.ResponseError, match="cannot be changed"):
@@ -282,7 +282,7 @@ def test_clients_are_switched_over_on_one_port(node: Configured, tmp_path: Path)
     with pytest.raises(CallerError, match="accepts TLS connections only"):
         quorate.connect(node.client_address)
     assert node.put(10) == 400
-    with quorate.connect(node.client_address, ssl=context) as db:
+    with quorate.connect(node.client_address, ssl=context, timeout_ms=PATIENT_TIMEOUT_MS) as db:
         assert db.bucket("b").get("k")
 
 
@@ -316,7 +316,7 @@ def test_handshakes_of_an_overloaded_node_are_completed_by_later_calls(node: Con
     node.write(f'tls_certificate = "{tmp_path / "n1.pem"}"\n')
     node.process.start()
     node.process.wait_for("ready")
-    with quorate.connect(node.client_address, ssl=authority.context()) as db:
+    with quorate.connect(node.client_address, ssl=authority.context(), timeout_ms=PATIENT_TIMEOUT_MS) as db:
         node.process.stop()
         for _ in range(4):
             with pytest.raises(quorate.QuorateError):
@@ -357,7 +357,7 @@ def test_clients_with_certificates(node: Configured, tmp_path: Path) -> None:
     node.process.wait_for("ready")
     stranger, known = authority.context(), authority.context()
     known.load_cert_chain(tmp_path / "client.pem")
-    with quorate.connect(node.client_address, ssl=known) as db:
+    with quorate.connect(node.client_address, ssl=known, timeout_ms=PATIENT_TIMEOUT_MS) as db:
         db.bucket("b").put("k", 1)
     with pytest.raises(CallerError, match="this cluster needs a client certificate"):
         quorate.connect(node.client_address, ssl=stranger)
@@ -383,7 +383,7 @@ def test_the_certificates_of_the_page(node: Configured, tmp_path: Path) -> None:
     node.process.wait_for("ready")
     context = ssl.create_default_context(cafile=tmp_path / "ca.pem")
     context.verify_flags |= ssl.VERIFY_X509_STRICT
-    with quorate.connect(node.client_address, ssl=context) as db:
+    with quorate.connect(node.client_address, ssl=context, timeout_ms=PATIENT_TIMEOUT_MS) as db:
         assert db.status()
     assert "was issued for" not in node.process.log()
 

@@ -11,7 +11,7 @@ import pytest
 
 import quorate
 import quorate.aio
-from tests.conftest import NodeProcess, run_cli
+from tests.conftest import PATIENT_TIMEOUT_MS, NodeProcess, run_cli
 from tests.free_ports import free_ports
 from tests.integration.newcomers import start
 
@@ -33,11 +33,11 @@ def forwarded(tmp_path: Path) -> Iterator[str]:
 
 def test_clients_and_commands_use_the_seed(forwarded: str, tmp_path: Path) -> None:
     async def asynchronous() -> None:
-        async with quorate.aio.connect(forwarded) as db:
+        async with quorate.aio.connect(forwarded, timeout_ms=PATIENT_TIMEOUT_MS) as db:
             await asyncio.gather(*(db.bucket("b").put(f"k{number}", number) for number in range(500)))
 
     asyncio.run(asynchronous())
-    with quorate.connect(forwarded) as db:
+    with quorate.connect(forwarded, timeout_ms=PATIENT_TIMEOUT_MS) as db:
         assert [db.bucket("b").get(f"k{number}").value for number in range(500)] == list(range(500))
     path = tmp_path / "b.jsonl"
     for command in (["export", "b", str(path)], ["import", "c", str(path)], ["members"], ["transfers", "--watch"]):

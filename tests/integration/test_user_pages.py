@@ -25,7 +25,7 @@ from redis.cluster import RedisCluster
 
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, free_base_port
 from tests.documents import DOCS, ROOT, blocks
-from tests.patience import make_patient
+from tests.patience import PATIENT_CLIENTS, make_patient
 from tests.programs import need
 from tests.settled import eventually
 
@@ -153,7 +153,7 @@ def check_transcript(running: Running, block: str) -> None:
 
 def check_program(running: Running, program: str, shown: str) -> None:
     done = subprocess.run(
-        [sys.executable, "-c", on_ports_of(program, running.base_port)],
+        [sys.executable, "-c", PATIENT_CLIENTS + on_ports_of(program, running.base_port)],
         capture_output=True, timeout=EVENT_TIMEOUT_S, check=False, text=True, env=ENVIRONMENT,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr

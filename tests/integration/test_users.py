@@ -16,7 +16,7 @@ from redis.cluster import RedisCluster
 
 import quorate
 from quorate.base.errors import CallerError
-from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster
+from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster, MakeCluster
 
 pytestmark = pytest.mark.integration
 
@@ -115,7 +115,7 @@ def test_a_deleted_user_is_out_everywhere(guarded: Cluster) -> None:
     user_command(guarded, "delete", "shop")
     with pytest.raises(quorate.QuorateError):
         client.bucket("carts").put("alice", 2)
-    with quorate.connect(guarded.addresses, "operators") as operator:
+    with quorate.connect(guarded.addresses, "operators", timeout_ms=PATIENT_TIMEOUT_MS) as operator:
         assert operator.bucket("carts").get("alice").value == 1
 
 
