@@ -47,6 +47,7 @@ def page() -> str:
     commands = list(_subcommands(cli, root))
     uses = Counter(row for context in commands for row in _own_options(context))
     shared = [row for row, count in uses.items() if count >= _SHARED_BY_MIN]
+    described_by = {row: _name(context) for context in reversed(commands) for row in _own_options(context)}
     return document(
         "Command line",
         "Each command's `--help` has more detail, and examples.",
@@ -60,7 +61,7 @@ def page() -> str:
         table(("code", "meaning"), [(str(code), meaning) for code, meaning in MEANINGS.items()]),
         _SIGNALS,
         "## Commands",
-        *(part for context in commands for part in _section(context, shared)),
+        *(part for context in commands for part in _section(context, shared, described_by)),
     )
 
 
@@ -79,7 +80,8 @@ def _name(context: click.Context) -> str:
     return context.command_path.removeprefix("quorate ")
 
 
-def _section(context: click.Context, shared: list[_Option]) -> Iterator[str]:
+def _section(context: click.Context, shared: list[_Option], described_by: dict[_Option, str]) -> Iterator[str]:
+    """The section of one command. `described_by` names the first command that has each option."""
     name, command = _name(context), context.command
     summary, *details = map(_paragraph, inspect.cleandoc(command.help or "").split("\n\n"))
     yield f"### quorate {name}"
@@ -98,9 +100,18 @@ def _section(context: click.Context, shared: list[_Option]) -> Iterator[str]:
     if name in _TAKE_SETTINGS:
         yield "Most [settings](configuration.md) have an option. The other options are:"
     options = _own_options(context)
-    yield _options_list([row for row in options if row not in shared])
-    if flags := [usage.strip("`").split()[0] for usage, meaning in options if (usage, meaning) in shared]:
-        yield f"Takes {code_list(flags)}."
+    own = [row for row in options if row not in shared]
+    yield _options_list([row for row in own if described_by[row] == name])
+    takes = [code_list(flags)] if (flags := [_flag(row) for row in options if row in shared]) else []
+    for other in dict.fromkeys(described_by[row] for row in own if described_by[row] != name):
+        link = f"[{other}](#quorate-{other.replace(' ', '-')})"
+        takes.append(f"{code_list([_flag(row) for row in own if described_by[row] == other])} as in {link}")
+    if takes:
+        yield f"Takes {'; '.join(takes)}."
+
+
+def _flag(option: _Option) -> str:
+    return option[0].strip("`").split()[0]
 
 
 def _own_options(context: click.Context) -> list[_Option]:
