@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
+import uuid
 from collections.abc import Callable, Coroutine, Iterator
 from pathlib import Path
 from typing import Any
@@ -10,7 +12,9 @@ from typing import Any
 import pytest
 import uvloop
 
+from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, clusters
 from tests.integration.running_up import Up
+from tests.unit.client_flavours import connected
 
 
 @pytest.fixture
@@ -31,3 +35,20 @@ def up(tmp_path: Path) -> Iterator[Callable[..., Up]]:
     yield start
     for each in started:
         each.end(signal.SIGTERM)
+
+
+@pytest.fixture(scope="module")
+def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    for make in clusters(tmp_path_factory.mktemp("node")):
+        yield make(nodes=1, engine="memory")
+
+
+@pytest.fixture(params=["sync", "async"])
+def with_each_client(request: pytest.FixtureRequest, shared_node: Cluster) -> Callable[..., None]:
+    """Runs `scenario(db, name of an empty bucket)` with the synchronous and with the asyncio client."""
+
+    async def main(scenario: Callable[[Any, str], Coroutine[Any, Any, None]]) -> None:
+        async with connected(request.param, shared_node.address(1), timeout_ms=PATIENT_TIMEOUT_MS) as db:
+            await scenario(db, uuid.uuid4().hex)
+
+    return lambda scenario: asyncio.run(main(scenario))

@@ -7,7 +7,8 @@ from datetime import timedelta
 from functools import partial
 from ssl import SSLContext
 from time import monotonic
-from typing import Any, TypeVar, overload
+from types import GenericAlias, UnionType
+from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar, overload
 
 from quorate.base.errors import CallerError, ConditionNotMet, OutcomeUnknown, Overloaded, QuorateError, Unavailable
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
@@ -17,12 +18,13 @@ from quorate.client.asynchronous_locks import Lock
 from quorate.client.asynchronous_transactions import Function, run_transaction
 from quorate.client.calls import Calls, document, patiently
 from quorate.client.calls.asynchronous import AsyncCalls
-from quorate.client.connections.tls import without_scheme
+from quorate.client.options import SEEDS_DEFAULT, connection_options
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
-from quorate.client.values import Codec, Got, got_of_reply, merged_value, not_met
+from quorate.client.type_variables import Read, Written
+from quorate.client.typed import codec_of
+from quorate.client.values import Codec, Got, Merging, got_of_reply, merged_value, not_met
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key, Seconds
-from quorate.client.wire.credentials import credentials
 from quorate.client.wire.protocol import Command
 from quorate.dynamo.ring.ring import Ring
 
@@ -57,12 +59,38 @@ class Client:
         """
         await self._calls.close()
 
-    def bucket(self, name: str | bytes, codec: Codec | None = None) -> Bucket:
+    @overload
+    def bucket(
+        self, name: str | bytes, *, type: type[T], merge: Callable[[T, T], T] | None = None
+    ) -> Bucket[T, T | None]: ...
+
+    @overload
+    def bucket(
+        self,
+        name: str | bytes,
+        codec: Codec | None = None,
+        *,
+        type: UnionType | None = None,
+        merge: Callable[[Any, Any], Any] | None = None,
+    ) -> Bucket: ...
+
+    def bucket(
+        self,
+        name: str | bytes,
+        codec: Codec | None = None,
+        *,
+        type: Any = None,
+        merge: Callable[[Any, Any], Any] | None = None,
+    ) -> Bucket:
         """Return the bucket `name`, which need not exist yet. Raises `CallerError` if the name is invalid.
 
         `codec` encodes and decodes the bucket's values, unless a call passes its own.
+
+        With a `type`, such as a dataclass, a msgspec struct or a Pydantic model, values are stored as JSON, and checked
+        when they are written and read. `merge(a, b)` combines siblings for `get(key).value` and for `update`. Its
+        result should not depend on their order, nor change if one is merged twice.
         """
-        return Bucket(self._calls, commands.bucket_of(name), codec)
+        return Bucket(self._calls, commands.bucket_of(name), codec_of(codec, type, merge))
 
     async def transaction(self, function: Function[T], timeout_ms: float | None = None) -> T:
         """Run `function(tx)` as one transaction on any keys of `conflicts=none` buckets, and return its result.
@@ -107,7 +135,7 @@ class Client:
         return sizes
 
 
-class Bucket:
+class Bucket(Generic[Written, Read]):
     """A named set of keys that share their properties. Get one with `Client.bucket`.
 
     Every call raises `CallerError` for wrong arguments, and `Unavailable` or `Overloaded` if it was certainly not done.
@@ -117,6 +145,9 @@ class Bucket:
 
     __slots__ = ("_calls", "_codec", "_name")
 
+    if not TYPE_CHECKING:
+        __class_getitem__ = classmethod(GenericAlias)  # Lets annotations omit the second parameter.
+
     def __init__(self, calls: Calls, name: bytes, codec: Codec | None) -> None:
         self._calls = calls
         self._name = name
@@ -125,7 +156,7 @@ class Bucket:
     async def put(
         self,
         key: Key,
-        value: Any,
+        value: Written,
         context: Context | None = None,
         w: int | None = None,
         ttl: Seconds | None = None,
@@ -164,19 +195,19 @@ class Bucket:
             strict,
             commands.condition_of(context, if_absent, if_present, if_context),
         )
-        return await self._write(command, codec or self._codec, timeout_ms)
+        return await self._write(command, key, codec or self._codec, timeout_ms)
 
     async def get(
         self, key: Key, r: int | None = None, codec: Codec | None = None, timeout_ms: float | None = None
-    ) -> Got:
+    ) -> Got[Read]:
         """Read `key`. The result is falsy if the key is absent. `r` overrides the number of replicas that must
         answer."""
         command = commands.get_command(self._name, key, r)
-        return got_of_reply(await self._calls.execute(command, self._name, timeout_ms), codec or self._codec)
+        return got_of_reply(await self._calls.execute(command, self._name, timeout_ms), codec or self._codec, key)
 
     async def get_many(
         self, keys: Iterable[KeyT], r: int | None = None, codec: Codec | None = None, timeout_ms: float | None = None
-    ) -> dict[KeyT, Got]:
+    ) -> dict[KeyT, Got[Read]]:
         """Read `keys` concurrently, and return each with the result of its `get`, which is falsy if it is absent.
 
         The keys are not read at one instant: use a transaction for that. `timeout_ms` applies to each key.
@@ -207,34 +238,34 @@ class Bucket:
         """
         condition = commands.condition_of(context, False, False, if_context)
         command = commands.delete_command(self._name, key, commands.operation_id(), context, w, strict, condition)
-        return await self._write(command, self._codec, timeout_ms)
+        return await self._write(command, key, self._codec, timeout_ms)
 
-    async def _write(self, command: Command, codec: Codec | None, timeout_ms: float | None) -> str:
+    async def _write(self, command: Command, key: Key, codec: Codec | None, timeout_ms: float | None) -> str:
         """Run a put or delete command, and return the key's new context."""
         try:
             reply: bytes | list[Any] = await self._calls.execute(command, self._name, timeout_ms)
         except OutcomeUnknown as error:
-            error.repeat = partial(self._write, command, codec)
+            error.repeat = partial(self._write, command, key, codec)
             raise
         if isinstance(reply, list):
-            raise not_met(command.verb, reply, codec)
+            raise not_met(command.verb, reply, codec, key)
         return reply.decode("ascii", "replace")
 
     async def update(
         self,
         key: Key,
-        change: Callable[[Any], Any],
-        merge: Callable[[Any, Any], Any] | None = None,
+        change: Callable[[Read], Written],
+        merge: Callable[[Written, Written], Written] | None = None,
         ttl: Seconds | None = None,
         timeout_ms: float | None = None,
         *,
         attempts: int = commands.UPDATE_ATTEMPTS_DEFAULT,
-    ) -> Any:
+    ) -> Written:
         """Read `key`, apply `change` to its value, write the result back, and return that result.
 
-        `change` receives None if the key is absent. Siblings are first combined with `merge(a, b)`, and raise
-        `SiblingsError` if there is no `merge`. `ttl` works as in `put`: the old value's expiry is not kept. After
-        `OutcomeUnknown`, call its `retry()`, because another `update` might apply the change twice.
+        `change` receives None if the key is absent. Siblings are first combined with `merge(a, b)`, by default the
+        bucket's, and raise `SiblingsError` if there is none. `ttl` works as in `put`: the old value's expiry is not
+        kept. After `OutcomeUnknown`, call its `retry()`, because another `update` might apply the change twice.
 
         In a `conflicts=none` bucket, the update is atomic. If another client writes first, `change` is called again
         with the new value, so it should have no side effects. If that goes on for `timeout_ms` (by default a minute),
@@ -247,6 +278,8 @@ class Bucket:
         The retries within `timeout_ms` count as three `attempts`. If the update was certainly not done by then, each
         further attempt reads again, and has its own `timeout_ms`.
         """
+        if merge is None and isinstance(self._codec, Merging):
+            merge = self._codec.merge
         for _ in range(commands.update_restarts(attempts)):
             try:
                 return await self._update(key, change, merge, ttl, timeout_ms)
@@ -258,11 +291,11 @@ class Bucket:
     async def _update(
         self,
         key: Key,
-        change: Callable[[Any], Any],
+        change: Callable[[Any], Written],
         merge: Callable[[Any, Any], Any] | None,
         ttl: Seconds | None,
         timeout_ms: float | None,
-    ) -> Any:
+    ) -> Written:
         total_ms = self._calls.timeout_ms if timeout_ms is None else timeout_ms
         time = UpdateTime(monotonic() * 1000, commands.check_timeout(total_ms), timeout_ms is None)
         with time.on_key(commands.name_of(self._name, key)):
@@ -270,7 +303,7 @@ class Bucket:
                 command = commands.get_command(self._name, key, None)
                 try:
                     reply = await self._calls.execute(command, self._name, time.left_ms(monotonic() * 1000))
-                    got = got_of_reply(reply, self._codec)
+                    got = got_of_reply(reply, self._codec, key)
                 except Unavailable as error:
                     if time.blames_crowd(monotonic() * 1000):
                         continue
@@ -343,7 +376,7 @@ class Bucket:
 
     def range(
         self, prefix: Key, start: Key = "", stop: Key = "", limit: int | None = None, reverse: bool = False
-    ) -> AsyncIterator[tuple[str, Got]]:
+    ) -> AsyncIterator[tuple[str, Got[Read]]]:
         """Iterate in order over keys that share a tag, with their values. `prefix` must contain the tag, as in
         "{alice}".
 
@@ -360,7 +393,7 @@ class Bucket:
         limit: int = 100,
         reverse: bool = False,
         cursor: str = "",
-    ) -> tuple[list[tuple[str, Got]], str]:
+    ) -> tuple[list[tuple[str, Got[Read]]], str]:
         """Return one page of a `range`, and the cursor of the next page. An empty cursor marks the last page."""
         command = commands.range_command(self._name, prefix, start, stop, commands.page_size(limit), reverse, cursor)
         return commands.range_of_reply(await patiently(self._calls, command, self._name), self._codec)
@@ -446,6 +479,10 @@ class Bucket:
         return found
 
 
+TypedBucket: TypeAlias = Bucket[Written, Written | None]
+"""The annotation for the result of `db.bucket(name, type=Cart)` is `TypedBucket[Cart]`."""
+
+
 class Connecting:
     """The result of `connect`. Await it to get a `Client`, or enter it with `async with`."""
 
@@ -471,14 +508,20 @@ class Connecting:
 
 
 def connect(
-    seeds: str | Sequence[str] = "127.0.0.1:7401",
+    seeds: str | Sequence[str] | None = SEEDS_DEFAULT,
     password: str | None = None,
     timeout_ms: float = REQUEST_TIMEOUT_DEFAULT_MS,
     ssl: SSLContext | bool | None = None,
     user: str | None = None,
     region: str | None = None,
+    *,
+    direct: bool = False,
 ) -> Connecting:
     """Connect to a cluster through `seeds` ("host:port,host:port"), of which at least one must answer.
+
+    `seeds` can be a URL: "quorate://user:password@h1,h2:7401". Without `seeds`, the client reads the variables of the
+    command line: QUORATE_NODE (by default 127.0.0.1:7401), QUORATE_USER, QUORATE_PASSWORD, QUORATE_TLS, QUORATE_CA and
+    QUORATE_CERTIFICATE. With `direct`, it uses only the nodes in `seeds`, which forward what they do not store.
 
     `user` defaults to the user `default`. In a cluster with several regions, `region` chooses the nodes to use, and
     defaults to the nearest.
@@ -488,7 +531,7 @@ def connect(
 
     Raises `CallerError` for malformed seeds or a wrong password, and `Unavailable` if no seed answers in time.
     """
-    addresses, tls = without_scheme(seeds, ssl)
-    login = credentials(user, password)
-    found, timeout_ms = commands.seed_addresses(addresses), commands.check_timeout(timeout_ms)
-    return Connecting(partial(AsyncCalls, found, login, timeout_ms, tls, region))
+    addresses, login, tls = connection_options(seeds, user, password, ssl)
+    del seeds, password  # Test runners and error trackers show the variables of a traceback.
+    timeout_ms = commands.check_timeout(timeout_ms)
+    return Connecting(partial(AsyncCalls, addresses, login, timeout_ms, tls, region, bool(direct)))

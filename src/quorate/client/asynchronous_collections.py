@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 from quorate.base.errors import CallerError, OutcomeUnknown, PeerError, QuorateError, WrongType
 from quorate.base.keyspace import slot_of_name
 from quorate.client.calls import Calls
-from quorate.client.values import Codec, encode_value
+from quorate.client.values import Codec, Merging, encode_value
 from quorate.client.wire.commands import Key, Seconds, key_text, name_of, seconds_of
 from quorate.client.wire.protocol import Command, Safety, encode
 
@@ -48,7 +48,7 @@ class _Value:
         self._bucket = bucket
         self._key = key
         self._name = name_of(bucket, key)
-        self._codec = codec
+        self._codec = codec.codec if isinstance(codec, Merging) else codec  # Fields have no siblings.
 
     def _command(
         self, verb: str, *arguments: bytes, expects: type = int, also: type | None = None, safety: Safety = Safety.READ
@@ -68,6 +68,8 @@ class _Value:
             raise await self._other_type(timeout_ms) from None
         try:
             return convert(reply)
+        except WrongType as error:
+            raise WrongType(f"key {self._key!r}: {error}") from None
         except (TypeError, ValueError, AttributeError):
             raise PeerError(f"the node's reply to {command.verb} is malformed") from None
 

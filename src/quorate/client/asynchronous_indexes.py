@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from quorate.base.errors import CallerError, PeerError, QuorateError
 from quorate.client.calls import Calls, document, patiently
 from quorate.client.values import Codec, Got, got_of_reply
-from quorate.client.wire.commands import key_text, listing_command, page_size, read_command
+from quorate.client.wire.commands import entry_of, key_text, listing_command, page_size, read_command
 from quorate.client.wire.protocol import Command
 from quorate.interface.feeds import POLL_MS, Repeats
 
@@ -98,7 +98,7 @@ class Index:
         self.incomplete = reply[2:3] == [1] or (self.incomplete and bool(cursor))
         try:
             after, entries, *_ = reply
-            return [(key_text(key), got_of_reply(got, self._codec)) for key, got, *_ in entries], after.decode("ascii")
+            return [entry_of(key, got, self._codec) for key, got, *_ in entries], after.decode("ascii")
         except (TypeError, ValueError, AttributeError):
             raise PeerError("the node's reply to KV.QUERY has not the shape [cursor, [[key, value] …]]") from None
 
@@ -193,7 +193,7 @@ class Changes:
         try:
             cursor, rows, more, *_ = reply
             changes = [
-                Change(key_text(key), event.decode(), got_of_reply(got, self._codec))
+                Change(key_text(key), event.decode(), got_of_reply(got, self._codec, key_text(key)))
                 for key, event, got, *_ in unrepeated(rows, repeats)
             ]
             return changes, cursor.decode("ascii"), bool(more)

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from time import monotonic
-from typing import Any, TypeVar
+from types import UnionType
+from typing import Any, Generic, TypeVar, overload
 
 from quorate.base.errors import CallerError, PeerError, Unavailable
 from quorate.base.keyspace import slot_of_name, split_name
 from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.client.calls import Calls
 from quorate.client.policy.pauses import TransactionTime
+from quorate.client.type_variables import Read, Written
+from quorate.client.typed import codec_of
 from quorate.client.values import Codec, Got, encode_value, got_of_reply
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Key, Seconds
@@ -34,9 +37,31 @@ class Transaction:
         """The KV.TRANSACT clause of each key's last write, by the key's name."""
         self._open = True
 
-    def bucket(self, name: str | bytes, codec: Codec | None = None) -> TransactionBucket:
-        """A `conflicts=none` bucket, as this transaction sees it."""
-        return TransactionBucket(self, commands.bucket_of(name), codec)
+    @overload
+    def bucket(
+        self, name: str | bytes, *, type: type[T], merge: Callable[[T, T], T] | None = None
+    ) -> TransactionBucket[T, T | None]: ...
+
+    @overload
+    def bucket(
+        self,
+        name: str | bytes,
+        codec: Codec | None = None,
+        *,
+        type: UnionType | None = None,
+        merge: Callable[[Any, Any], Any] | None = None,
+    ) -> TransactionBucket: ...
+
+    def bucket(
+        self,
+        name: str | bytes,
+        codec: Codec | None = None,
+        *,
+        type: Any = None,
+        merge: Callable[[Any, Any], Any] | None = None,
+    ) -> TransactionBucket:
+        """A `conflicts=none` bucket, as this transaction sees it. The arguments are those of `Client.bucket`."""
+        return TransactionBucket(self, commands.bucket_of(name), codec_of(codec, type, merge))
 
     def _check_open(self) -> None:
         if not self._open:
@@ -69,7 +94,7 @@ class Transaction:
         return await self._calls.execute(command, bucket, self._time.request_ms(monotonic() * 1000))
 
 
-class TransactionBucket:
+class TransactionBucket(Generic[Written, Read]):
     """Reads and writes inside a transaction. Other clients see the writes when the transaction commits."""
 
     def __init__(self, transaction: Transaction, name: bytes, codec: Codec | None) -> None:
@@ -77,23 +102,23 @@ class TransactionBucket:
         self._name = name
         self._codec = codec
 
-    async def get(self, key: Key, codec: Codec | None = None) -> Got:
+    async def get(self, key: Key, codec: Codec | None = None) -> Got[Read]:
         """What the key holds, including this transaction's own writes. Those have no context and no times yet."""
         transaction, name, codec = self._transaction, commands.name_of(self._name, key), codec or self._codec
         transaction._check_open()
         if write := transaction._writes.get(name):
-            return Got("", [[write[2], write[3], 0, 0]] if write[0] == b"PUT" else [], codec)
+            return Got("", [[write[2], write[3], 0, 0]] if write[0] == b"PUT" else [], codec, key)
         reply = transaction._reads.get(name) or transaction._snapshot.get(name)
         if reply is None:
             reply = await transaction._execute(commands.get_command(self._name, key, None), self._name)
             transaction._check_open()
         # Of two concurrent reads of a key, the first counts.
-        return got_of_reply(transaction._reads.setdefault(name, reply), codec)
+        return got_of_reply(transaction._reads.setdefault(name, reply), codec, key)
 
     async def put(
         self,
         key: Key,
-        value: Any,
+        value: Written,
         ttl: Seconds | None = None,
         content_type: str | None = None,
         codec: Codec | None = None,

@@ -10,7 +10,8 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 from functools import partial
 from ssl import SSLContext
-from typing import Any, TypeVar, overload
+from types import GenericAlias, UnionType
+from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar, overload
 
 from quorate.base.errors import OutcomeUnknown
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
@@ -19,14 +20,15 @@ from quorate.client import asynchronous_indexes as indexes
 from quorate.client import asynchronous_transactions as transactions
 from quorate.client.blocking import Blocking, blocking, finish, iterating
 from quorate.client.calls.synchronous import SyncCalls
-from quorate.client.connections.tls import without_scheme
+from quorate.client.options import SEEDS_DEFAULT, connection_options
 from quorate.client.synchronous_collections import Counter, Map, Set, SortedSet
 from quorate.client.synchronous_collections import Lifetime as Lifetime  # noqa: PLC0414 - releases have had it here
 from quorate.client.synchronous_locks import Lock
+from quorate.client.type_variables import Read, Written
+from quorate.client.typed import codec_of
 from quorate.client.values import Codec, Got, got_of_reply, not_met
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key, Seconds
-from quorate.client.wire.credentials import credentials
 from quorate.client.wire.protocol import Command
 
 T = TypeVar("T")
@@ -61,16 +63,38 @@ class Changes(Blocking[indexes.Changes]):
         return self._inner.incomplete
 
 
-class TransactionBucket(Blocking[transactions.TransactionBucket]):
-    get = blocking(transactions.TransactionBucket.get)
-    put = blocking(transactions.TransactionBucket.put)
+class TransactionBucket(Blocking[transactions.TransactionBucket], Generic[Written, Read]):
+    get = blocking(transactions.TransactionBucket[Written, Read].get)
+    put = blocking(transactions.TransactionBucket[Written, Read].put)
     delete = blocking(transactions.TransactionBucket.delete)
 
 
 class Transaction(Blocking[transactions.Transaction]):
-    def bucket(self, name: str | bytes, codec: Codec | None = None) -> TransactionBucket:
+    @overload
+    def bucket(
+        self, name: str | bytes, *, type: type[T], merge: Callable[[T, T], T] | None = None
+    ) -> TransactionBucket[T, T | None]: ...
+
+    @overload
+    def bucket(
+        self,
+        name: str | bytes,
+        codec: Codec | None = None,
+        *,
+        type: UnionType | None = None,
+        merge: Callable[[Any, Any], Any] | None = None,
+    ) -> TransactionBucket: ...
+
+    def bucket(
+        self,
+        name: str | bytes,
+        codec: Codec | None = None,
+        *,
+        type: Any = None,
+        merge: Callable[[Any, Any], Any] | None = None,
+    ) -> TransactionBucket:
         """A `conflicts=none` bucket, as this transaction sees it."""
-        return TransactionBucket(self._inner.bucket(name, codec))
+        return TransactionBucket(self._inner.bucket(name, codec, type=type, merge=merge))
 
 
 Function = Callable[[Transaction], T]
@@ -94,8 +118,30 @@ class Client(Blocking[aio.Client]):
     def __enter__(self) -> Client:
         return self
 
-    def bucket(self, name: str | bytes, codec: Codec | None = None) -> Bucket:
-        return Bucket(self._calls, commands.bucket_of(name), codec)
+    @overload
+    def bucket(
+        self, name: str | bytes, *, type: type[T], merge: Callable[[T, T], T] | None = None
+    ) -> Bucket[T, T | None]: ...
+
+    @overload
+    def bucket(
+        self,
+        name: str | bytes,
+        codec: Codec | None = None,
+        *,
+        type: UnionType | None = None,
+        merge: Callable[[Any, Any], Any] | None = None,
+    ) -> Bucket: ...
+
+    def bucket(
+        self,
+        name: str | bytes,
+        codec: Codec | None = None,
+        *,
+        type: Any = None,
+        merge: Callable[[Any, Any], Any] | None = None,
+    ) -> Bucket:
+        return Bucket(self._calls, commands.bucket_of(name), codec_of(codec, type, merge))
 
     def transaction(self, function: Function[T], timeout_ms: float | None = None) -> T:
         """Run `function(tx)` as one transaction. It runs again after a conflict, so it should have no other effects."""
@@ -106,10 +152,13 @@ class Client(Blocking[aio.Client]):
         return finish(self._inner.transaction(run, timeout_ms))
 
 
-class Bucket(Blocking[aio.Bucket]):
+class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
     """A named set of keys that share their properties. Get one with `Client.bucket`."""
 
     __slots__ = ("_calls", "_codec", "_name")
+
+    if not TYPE_CHECKING:
+        __class_getitem__ = classmethod(GenericAlias)  # Lets annotations omit the second parameter.
 
     def __init__(self, calls: SyncCalls, name: bytes, codec: Codec | None) -> None:
         super().__init__(aio.Bucket(calls, name, codec))
@@ -117,16 +166,16 @@ class Bucket(Blocking[aio.Bucket]):
         self._name = name
         self._codec = codec
 
-    get_many = blocking(aio.Bucket.get_many)
+    get_many = blocking(aio.Bucket[Written, Read].get_many)
     contains = blocking(aio.Bucket.contains)
     delete = blocking(aio.Bucket.delete)
-    update = blocking(aio.Bucket.update)
+    update = blocking(aio.Bucket[Written, Read].update)
     expire = blocking(aio.Bucket.expire)
     ttl = blocking(aio.Bucket.ttl)
     keys = iterating(aio.Bucket.keys)
     keys_page = blocking(aio.Bucket.keys_page)
-    range = iterating(aio.Bucket.range)
-    range_page = blocking(aio.Bucket.range_page)
+    range = iterating(aio.Bucket[Written, Read].range)
+    range_page = blocking(aio.Bucket[Written, Read].range_page)
     indexes = blocking(aio.Bucket.indexes)
     feed = blocking(aio.Bucket.feed)
     properties = blocking(aio.Bucket.properties)
@@ -135,15 +184,17 @@ class Bucket(Blocking[aio.Bucket]):
 
     # `get` and `put` are the hot path, so they do without coroutines.
 
-    def get(self, key: Key, r: int | None = None, codec: Codec | None = None, timeout_ms: float | None = None) -> Got:
+    def get(
+        self, key: Key, r: int | None = None, codec: Codec | None = None, timeout_ms: float | None = None
+    ) -> Got[Read]:
         """Read `key`. The result is falsy if the key is absent."""
         command = commands.get_command(self._name, key, r)
-        return got_of_reply(self._calls.run(command, self._name, timeout_ms), codec or self._codec)
+        return got_of_reply(self._calls.run(command, self._name, timeout_ms), codec or self._codec, key)
 
     def put(
         self,
         key: Key,
-        value: Any,
+        value: Written,
         context: Context | None = None,
         w: int | None = None,
         ttl: Seconds | None = None,
@@ -170,16 +221,16 @@ class Bucket(Blocking[aio.Bucket]):
             strict,
             commands.condition_of(context, if_absent, if_present, if_context),
         )
-        return self._write(command, codec or self._codec, timeout_ms)
+        return self._write(command, key, codec or self._codec, timeout_ms)
 
-    def _write(self, command: Command, codec: Codec | None, timeout_ms: float | None) -> str:
+    def _write(self, command: Command, key: Key, codec: Codec | None, timeout_ms: float | None) -> str:
         try:
             reply: bytes | list[Any] = self._calls.run(command, self._name, timeout_ms)
         except OutcomeUnknown as error:
-            error.repeat = partial(self._write, command, codec)
+            error.repeat = partial(self._write, command, key, codec)
             raise
         if isinstance(reply, list):
-            raise not_met(command.verb, reply, codec)
+            raise not_met(command.verb, reply, codec, key)
         return reply.decode("ascii", "replace")
 
     def index(self, name: str) -> Index:
@@ -211,18 +262,24 @@ class Bucket(Blocking[aio.Bucket]):
         return self.configure(**changes) if key is None else Set(self._inner.set(key, **changes))
 
 
+TypedBucket: TypeAlias = Bucket[Written, Written | None]
+"""The annotation for the result of `db.bucket(name, type=Cart)` is `TypedBucket[Cart]`."""
+
+
 def connect(
-    seeds: str | Sequence[str] = "127.0.0.1:7401",
+    seeds: str | Sequence[str] | None = SEEDS_DEFAULT,
     password: str | None = None,
     timeout_ms: float = REQUEST_TIMEOUT_DEFAULT_MS,
     ssl: SSLContext | bool | None = None,
     user: str | None = None,
     region: str | None = None,
+    *,
+    direct: bool = False,
 ) -> Client:
     """Connect to a cluster through `seeds` ("host:port,host:port"), of which at least one must answer."""
-    addresses, tls = without_scheme(seeds, ssl)
-    login = credentials(user, password)
-    calls = SyncCalls(commands.seed_addresses(addresses), login, commands.check_timeout(timeout_ms), tls, region)
+    addresses, login, tls = connection_options(seeds, user, password, ssl)
+    del seeds, password  # Test runners and error trackers show the variables of a traceback.
+    calls = SyncCalls(addresses, login, commands.check_timeout(timeout_ms), tls, region, bool(direct))
     calls.start()
     return Client(calls)
 

@@ -11,10 +11,11 @@ import json
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import reduce
-from typing import Any, Final, Protocol
+from typing import Any, Final, Generic, Protocol, cast
 
-from quorate.base.errors import CallerError, ConditionNotMet, PeerError, SiblingsError
+from quorate.base.errors import CallerError, ConditionNotMet, PeerError, SiblingsError, WrongType
 from quorate.base.limits import CONTENT_TYPE_BYTES_MAX
+from quorate.client.type_variables import Read
 
 BYTES_TYPE: Final = "application/octet-stream"
 TEXT_TYPE: Final = "text/plain; charset=utf-8"
@@ -30,6 +31,23 @@ class Codec(Protocol):
         """Return the bytes and the content type with which `value` is stored."""
 
     def decode(self, data: bytes, content_type: str) -> Any: ...
+
+
+class Merging:
+    """The codec of a bucket that has a `merge` function, which it carries to each `Got`."""
+
+    def __init__(self, codec: Codec | None, merge: Callable[[Any, Any], Any]) -> None:
+        self.codec = codec
+        self.merge = merge
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Merging, (self.codec, self.merge)
+
+    def encode(self, value: Any) -> tuple[bytes, str]:
+        return encode_value(value, None, self.codec)
+
+    def decode(self, data: bytes, content_type: str) -> Any:
+        return decode_value(data, content_type, self.codec)
 
 
 def encode_value(value: Any, content_type: str | None, codec: Codec | None) -> tuple[bytes, str]:
@@ -53,10 +71,18 @@ def encode_value(value: Any, content_type: str | None, codec: Codec | None) -> t
     return data, chosen
 
 
-def decode_value(data: bytes, content_type: str, codec: Codec | None) -> Any:
-    """Decode `data` according to its content type. For an unknown content type, return the bytes unchanged."""
+def decode_value(data: bytes, content_type: str, codec: Codec | None, key: object = None) -> Any:
+    """Decode `data` according to its content type. For an unknown content type, return the bytes unchanged.
+
+    If the value does not fit the bucket's type, the error names `key`.
+    """
     if codec is not None:
-        return codec.decode(data, content_type)
+        try:
+            return codec.decode(data, content_type)
+        except WrongType as error:
+            if key is None:
+                raise
+            raise WrongType(f"key {key!r}: {error}") from None
     if not content_type or content_type == BYTES_TYPE:
         return data
     media, _, parameters = content_type.partition(";")
@@ -108,10 +134,16 @@ def _check_names(value: Any) -> None:
 class Sibling:
     """One of the concurrent values of a key. `value` decodes when asked, `data` is the bytes as stored."""
 
-    __slots__ = ("_codec", "content_type", "data", "expires_ms", "last_modified_ms")
+    __slots__ = ("_codec", "_key", "content_type", "data", "expires_ms", "last_modified_ms")
 
     def __init__(
-        self, data: bytes, content_type: str, last_modified_ms: int, expires_ms: int = 0, codec: Codec | None = None
+        self,
+        data: bytes,
+        content_type: str,
+        last_modified_ms: int,
+        expires_ms: int = 0,
+        codec: Codec | None = None,
+        key: object = None,
     ) -> None:
         self.data = data
         self.content_type = content_type
@@ -121,14 +153,15 @@ class Sibling:
         self.expires_ms = expires_ms
         """When the value expires, in Unix milliseconds. 0 means never."""
         self._codec = codec
+        self._key = key
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return Sibling, (self.data, self.content_type, self.last_modified_ms, self.expires_ms, self._codec)
+        return Sibling, (self.data, self.content_type, self.last_modified_ms, self.expires_ms, self._codec, self._key)
 
     @property
     def value(self) -> Any:
         """The decoded value. Raises `CallerError` if the bytes do not match their content type."""
-        return decode_value(self.data, self.content_type, self._codec)
+        return decode_value(self.data, self.content_type, self._codec, self._key)
 
     @property
     def last_modified(self) -> datetime:
@@ -138,19 +171,20 @@ class Sibling:
         return f"Sibling({self.data[:60]!r}, {self.content_type!r}, {self.last_modified_ms})"
 
 
-class Got:
+class Got(Generic[Read]):
     """The result of a get. It is falsy if the key is absent. Pass its `context` to the put that replaces the value."""
 
-    __slots__ = ("_codec", "_rows", "context")
+    __slots__ = ("_codec", "_key", "_rows", "context")
 
-    def __init__(self, context: str, rows: list[list[Any]], codec: Codec | None = None) -> None:
+    def __init__(self, context: str, rows: list[list[Any]], codec: Codec | None = None, key: object = None) -> None:
         self.context = context
         """An opaque token for the versions that this get has seen. An absent key has one too."""
         self._rows = rows
         self._codec = codec
+        self._key = key
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return Got, (self.context, self._rows, self._codec)
+        return Got, (self.context, self._rows, self._codec, self._key)
 
     def __bool__(self) -> bool:
         return bool(self._rows)
@@ -163,27 +197,39 @@ class Got:
     def siblings(self) -> list[Sibling]:
         """All values, in an order that is the same for every reader."""
         return [
-            Sibling(row[0], row[1].decode("utf-8", "replace"), row[2], row[3] if len(row) > 3 else 0, self._codec)
+            Sibling(
+                row[0], row[1].decode("utf-8", "replace"), row[2], row[3] if len(row) > 3 else 0, self._codec, self._key
+            )
             for row in self._rows
         ]
 
     @property
-    def value(self) -> Any:
-        """The key's value, or None if it is absent. Raises `SiblingsError` if there are several."""
+    def value(self) -> Read:
+        """The key's value, or None if it is absent.
+
+        Siblings are combined with the bucket's `merge` function, and raise `SiblingsError` if it has none. A value that
+        does not fit the bucket's type raises `WrongType`.
+        """
+        return cast(Read, self._decoded())
+
+    def _decoded(self) -> Any:
         if not self._rows:
             return None
         if len(self._rows) > 1:
+            if isinstance(self._codec, Merging):
+                return merged_value(self, self._codec.merge)
             raise SiblingsError(
-                f"{len(self._rows)} concurrent values: look at .siblings, then put the merged value with its .context"
+                f"{len(self._rows)} concurrent values: give the bucket a merge function, or look at .siblings, and put "
+                "the merged value with its .context"
             )
         row = self._rows[0]
-        return decode_value(row[0], row[1].decode("utf-8", "replace"), self._codec)
+        return decode_value(row[0], row[1].decode("utf-8", "replace"), self._codec, self._key)
 
     def __repr__(self) -> str:
         return f"Got({self.siblings!r})"
 
 
-def got_of_reply(reply: list[Any], codec: Codec | None) -> Got:
+def got_of_reply(reply: list[Any], codec: Codec | None, key: object = None) -> Got:
     """The `Got` of a reply to KV.GET; raises `PeerError` if it has another shape.
 
     Later releases may append elements to the reply and to its rows. They are ignored.
@@ -195,16 +241,16 @@ def got_of_reply(reply: list[Any], codec: Codec | None) -> Got:
                 raise TypeError
             if row[2].__class__ is not int or row[3].__class__ is not int:
                 raise TypeError
-        return Got(reply[0].decode("ascii"), rows, codec)
+        return Got(reply[0].decode("ascii"), rows, codec, key)
     except (TypeError, ValueError, AttributeError, LookupError):
         raise PeerError(
             "the node's reply to KV.GET does not have the form [context, [[value, type, written, expires] …]]"
         ) from None
 
 
-def not_met(verb: str, reply: list[Any], codec: Codec | None) -> ConditionNotMet:
+def not_met(verb: str, reply: list[Any], codec: Codec | None, key: object = None) -> ConditionNotMet:
     """The error for a conditional write that was answered with what the key holds."""
-    got = got_of_reply(reply, codec)
+    got = got_of_reply(reply, codec, key)
     found = "something else" if got else "nothing"
     return ConditionNotMet(f"{verb} was not done, because its condition is not met: the key holds {found}", got)
 
@@ -215,5 +261,9 @@ def merged_value(got: Got, merge: Callable[[Any, Any], Any] | None) -> Any:
     Raises `SiblingsError` if there are siblings and no `merge`.
     """
     if len(got) > 1 and merge is not None:
-        return reduce(merge, [sibling.value for sibling in got.siblings])
+        merged = reduce(merge, [sibling.value for sibling in got.siblings])
+        if merged is None and all(sibling.value is not None for sibling in got.siblings):
+            # The key would look absent, and an update would then replace all its values.
+            raise CallerError("the merge function returned None: return the merged value")
+        return merged
     return got.value

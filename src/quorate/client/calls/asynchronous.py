@@ -344,12 +344,13 @@ class AsyncCalls:
         timeout_ms: float,
         tls: SSLContext | None = None,
         region: str | None = None,
+        direct: bool = False,
     ) -> None:
         self.timeout_ms = timeout_ms
         self._seeds = seeds
         self._password = password
         self._tls = tls
-        self._session = Session(seeds, password, Router(StreamNode, region), tls)
+        self._session = Session(seeds, password, Router(StreamNode, region, seeds if direct else ()), tls)
         """The session that was used most recently."""
         self._sessions = {self._session.traffic.loop: self._session}
 

@@ -197,12 +197,13 @@ class SyncCalls:
         timeout_ms: float,
         tls: SSLContext | None = None,
         region: str | None = None,
+        direct: bool = False,
     ) -> None:
         self.timeout_ms = timeout_ms
         self._seeds = seeds
         self._password = password
         self._tls = tls
-        self._session = Session(seeds, password, Router(SocketNode, region), tls)
+        self._session = Session(seeds, password, Router(SocketNode, region, seeds if direct else ()), tls)
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(commands.NOT_PICKLED)

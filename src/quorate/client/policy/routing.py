@@ -179,8 +179,12 @@ class _View(Generic[NodeT]):
 class Router(Generic[NodeT]):
     """Holds the ring and the nodes' measurements, and chooses the node for each attempt."""
 
-    def __init__(self, make_node: Callable[[str], NodeT], region: str | None = None) -> None:
+    def __init__(
+        self, make_node: Callable[[str], NodeT], region: str | None = None, only: Collection[str] = ()
+    ) -> None:
         self.make_node = make_node
+        self._only = only
+        """The addresses to which the client is restricted, or none if it may use all members."""
         self.regions: Regions[NodeT] = Regions(region)
         self.nodes: Mapping[str, NodeT] = {}
         """The members by client address. The mapping is replaced, never mutated, so that threads can read it."""
@@ -202,7 +206,7 @@ class Router(Generic[NodeT]):
 
     def renewed(self) -> Router[NodeT]:
         """Return a router with the same ring and unconnected nodes, for another process or event loop."""
-        router = Router(self.make_node, self.regions.wanted)
+        router = Router(self.make_node, self.regions.wanted, self._only)
         view = self._view
         if view is not None:
             router.set_buckets(self._placement)
@@ -272,6 +276,8 @@ class Router(Generic[NodeT]):
         by_region: dict[str, list[NodeT]] = {region: [] for region in regions_of(ring)}
         only = next(iter(by_region)) if len(by_region) == 1 else None
         for member in ring.members:
+            if self._only and member.client_address not in self._only:
+                continue
             node = known.get(member.client_address)
             if node is None:
                 try:

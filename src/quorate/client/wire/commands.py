@@ -223,10 +223,16 @@ def page_of_reply(reply: list[Any]) -> tuple[list[str], str]:
         raise PeerError("the node's reply to KV.KEYS has not the shape [cursor, [key …]]") from None
 
 
+def entry_of(key: bytes, reply: list[Any], codec: Codec | None) -> tuple[str, Got]:
+    """Return a listed key as text, and what it holds."""
+    text = key_text(key)
+    return text, got_of_reply(reply, codec, text)
+
+
 def range_of_reply(reply: list[Any], codec: Codec | None) -> tuple[list[tuple[str, Got]], str]:
     try:
         cursor, entries, *_ = reply
-        found = [(key_text(split_name(name)[1]), got_of_reply(got, codec)) for name, got, *_ in entries]
+        found = [entry_of(split_name(name)[1], got, codec) for name, got, *_ in entries]
         return found, cursor.decode("ascii")
     except (TypeError, ValueError, AttributeError):
         raise PeerError("the node's reply to KV.RANGE has not the shape [cursor, [[name, value] …]]") from None

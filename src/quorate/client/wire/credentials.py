@@ -5,7 +5,14 @@ from __future__ import annotations
 from quorate.base.errors import CallerError
 
 
-class UserPassword(str):
+class Password(str):
+    """A password that no `repr` shows."""
+
+    def __repr__(self) -> str:
+        return "'***'"
+
+
+class UserPassword(Password):
     """A password that also carries the name of its `user`."""
 
     user: str
@@ -14,7 +21,7 @@ class UserPassword(str):
 def credentials(user: str | None, password: str | None) -> str | None:
     """Combine `user` and `password` into one value. Raises `CallerError` if a user has no password."""
     if not user:
-        return password
+        return None if password is None else Password(password)
     if password is None:
         # The name is not shown: it may be the password, given in the wrong place.
         raise CallerError("a user needs a password")

@@ -1,0 +1,97 @@
+"""Reads the arguments of `connect`: addresses or a URL, or else the environment variables of the command line.
+
+The variables count only if no address is given. Otherwise one cluster's password could be sent to another.
+No error repeats a part of a URL that could be a password.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+from urllib.parse import unquote
+
+from quorate.base.errors import CallerError
+from quorate.client.wire.commands import seed_addresses
+from quorate.client.wire.credentials import credentials
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+_PORT_DEFAULT: Final = 7401
+_USES_TLS: Final = {"quorate": False, "quorates": True}
+_FORM: Final = "write quorate://user:password@host:port,host:port, or quorates:// for TLS"
+
+
+class _NotGiven(str):
+    """Tells a default from the same text given as an argument."""
+
+
+SEEDS_DEFAULT: Final = _NotGiven(f"127.0.0.1:{_PORT_DEFAULT}")
+
+
+def connection_options(
+    seeds: str | Sequence[str] | None, user: str | None, password: str | None, ssl: SSLContext | bool | None
+) -> tuple[list[str], str | None, SSLContext | None]:
+    """Return the seeds as host:port, the credentials, and the TLS context. Raises `CallerError`.
+
+    An argument takes precedence over the URL, and the URL over the variables.
+    """
+    variables = {}
+    if seeds is None or seeds is SEEDS_DEFAULT:
+        variables = {name: value for name, value in os.environ.items() if value}
+        seeds = variables.get("QUORATE_NODE", SEEDS_DEFAULT)
+    addresses: list[str] = []
+    secure = None if ssl is None else ssl is not False
+    for text in re.split(r",\s*(?=\w+://)", seeds) if isinstance(seeds, str) else seeds:
+        scheme, login, hosts = _split_url(text)
+        if scheme:
+            if secure is not None and secure is not _USES_TLS[scheme]:
+                raise CallerError(f"{scheme}:// contradicts ssl={ssl!r} or the other addresses")
+            secure = _USES_TLS[scheme]
+        name, _, secret = login.partition(":")
+        user = user or unquote(name)
+        password = (unquote(secret) or None) if password is None else password
+        addresses += hosts
+    if password is None:
+        password = variables.get("QUORATE_PASSWORD")
+    found = seed_addresses(addresses), credentials(user or variables.get("QUORATE_USER"), password)
+    if ssl is None or ssl is True:
+        return *found, _tls_context(bool(secure), variables)
+    return *found, ssl or None
+
+
+def _split_url(text: object) -> tuple[str, str, list[str]]:
+    """Return the scheme, "user:password" and the addresses. Only the hosts of a URL may omit their ports."""
+    if not isinstance(text, str):
+        raise CallerError(f'an address is text, such as "127.0.0.1:7401"; got a {type(text).__name__}')
+    scheme, separator, rest = text.strip().partition("://")
+    if not separator and "@" not in text:
+        return "", "", text.split(",")
+    if scheme not in _USES_TLS:
+        fault = f"unknown scheme {scheme[:64]}://" if scheme.isalnum() else "the URL has no scheme"
+        raise CallerError(f"{fault}: {_FORM}")
+    login, _, hosts = rest.removesuffix("/").rpartition("@")
+    if re.search("[/?#]", hosts):
+        raise CallerError(f"the URL cannot have a path or a query: {_FORM}")
+    named = [host.strip() for host in hosts.split(",") if host.strip()]
+    return scheme, login, [host if ":" in host.rpartition("]")[2] else f"{host}:{_PORT_DEFAULT}" for host in named]
+
+
+def _tls_context(secure: bool, variables: dict[str, str]) -> SSLContext | None:
+    authority, certificate = variables.get("QUORATE_CA"), variables.get("QUORATE_CERTIFICATE")
+    flag = variables.get("QUORATE_TLS", "0").strip().lower() not in ("0", "false", "f", "no", "n", "off")
+    if not (secure or flag or authority or certificate):
+        return None
+    import ssl  # noqa: PLC0415 - it is slow to import, and few programs need it
+
+    variable = "QUORATE_CA"
+    try:
+        context = ssl.create_default_context(cafile=authority)
+        if certificate:
+            variable = "QUORATE_CERTIFICATE"
+            context.load_cert_chain(certificate)
+    except OSError as error:
+        raise CallerError(f"{variable} must name a file in PEM format: {error}") from None
+    return context

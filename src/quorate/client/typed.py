@@ -1,0 +1,114 @@
+"""Stores the values of a typed bucket as JSON, and checks them against the bucket's type.
+
+msgspec handles dataclasses, its own structs, and containers of them. A type that contains a Pydantic model is left to
+Pydantic, so that its validators run.
+
+Each value is decoded once before it is written. Python does not check a dataclass's fields, and a value that does not
+fit would fail every later read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import is_dataclass
+from functools import lru_cache, partial
+from typing import Any, Final, get_args, get_origin, get_type_hints, is_typeddict
+
+import msgspec
+
+from quorate.base.errors import CallerError, WrongType
+from quorate.client.values import JSON_TYPE, Codec, Merging
+
+_TYPES_KEPT_MAX: Final = 256
+_MASKED_SECRET: Final = b'"**********"'
+"""What Pydantic writes in place of a `SecretStr`."""
+
+
+def codec_of(codec: Codec | None, kind: Any, merge: Callable[[Any, Any], Any] | None) -> Codec | None:
+    """Combine the arguments of `Client.bucket` into one codec. Raises `CallerError`."""
+    if codec is not None and not (hasattr(codec, "encode") or hasattr(codec, "decode")):
+        raise CallerError("a codec has the methods encode and decode. For a typed bucket, write type=…")
+    if kind is not None:
+        if codec is not None:
+            raise CallerError("give a bucket a type or a codec, not both")
+        try:
+            codec = _typed_codec(kind)
+        except (TypeError, NameError) as error:
+            raise CallerError(f"{kind!r} cannot be the type of a bucket: {error}") from None
+    if merge is not None and not callable(merge):
+        raise CallerError(f"merge is a function that combines two values; got a {type(merge).__name__}")
+    return codec if merge is None else Merging(codec, merge)
+
+
+class TypedCodec:
+    """Converts between JSON and the values of one type."""
+
+    def __init__(self, kind: Any) -> None:
+        if isinstance(kind, str) or not (isinstance(kind, type) or get_origin(kind) or hasattr(kind, "__name__")):
+            raise TypeError("give a class, such as a dataclass, or a type such as list[str]")
+        self._kind = kind
+        self._name = kind.__name__ if isinstance(kind, type) else repr(kind)
+        self._is_record = isinstance(kind, type) and (
+            is_dataclass(kind) or issubclass(kind, msgspec.Struct) or hasattr(kind, "__pydantic_validator__")
+        )
+        self._adapter: Any = None
+        self._dump: Callable[[Any], bytes]
+        self._load: Callable[[bytes], Any]
+        if _uses_pydantic(kind, []):
+            from pydantic import TypeAdapter  # noqa: PLC0415 - only the application depends on it
+
+            # Fields are written by name, because a model's aliases for writing and for reading may differ.
+            self._adapter = TypeAdapter(kind)
+            self._dump = partial(self._adapter.dump_json, by_alias=False, round_trip=True, warnings=False)
+            self._load = partial(self._adapter.validate_json, by_alias=True, by_name=True)
+        else:
+            self._dump, self._load = msgspec.json.encode, msgspec.json.Decoder(kind).decode
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return TypedCodec, (self._kind,)
+
+    def encode(self, value: Any) -> tuple[bytes, str]:
+        # The JSON of another class would pass as this one if all fields have defaults.
+        if self._is_record and not isinstance(value, self._kind):
+            raise CallerError(f"this bucket stores values of type {self._name}, not {type(value).__name__}")
+        try:
+            data = self._dump(value)
+            read_back = self._load(data)
+        except (TypeError, ValueError, OverflowError, RecursionError) as error:
+            raise CallerError(f"the value cannot be stored as {self._name}: {self._reason(error)}") from None
+        if self._adapter and _MASKED_SECRET in data:
+            fields = partial(self._adapter.dump_python, warnings=False)
+            if fields(read_back) != fields(value):
+                raise CallerError("Pydantic would store a secret field as asterisks: give it a field_serializer")
+        return data, JSON_TYPE
+
+    def decode(self, data: bytes, content_type: str) -> Any:
+        """Decode `data` whatever its content type, since Redis clients store JSON without one."""
+        try:
+            return self._load(data)
+        except (ValueError, RecursionError) as error:
+            raise WrongType(
+                f"the stored value does not fit {self._name}: {self._reason(error)}. "
+                "Replace it, or read it through a bucket without a type"
+            ) from None
+
+    def _reason(self, error: Exception) -> str:
+        """Name the field and its fault. Pydantic's own message would repeat the value, which may be confidential."""
+        if self._adapter is None or not hasattr(error, "errors"):
+            return str(error)
+        first = error.errors()[0]
+        return f"{first['msg']} - at `{'.'.join(['$', *map(str, first['loc'])])}`"
+
+
+_typed_codec: Final = lru_cache(_TYPES_KEPT_MAX)(TypedCodec)
+
+
+def _uses_pydantic(kind: Any, seen: list[Any]) -> bool:
+    """True if `kind` is a Pydantic class, or a container, dataclass or `TypedDict` that holds one."""
+    if hasattr(kind, "__pydantic_validator__"):
+        return True
+    if any(kind is other for other in seen):
+        return False
+    seen.append(kind)
+    fields = get_type_hints(kind).values() if is_dataclass(kind) or is_typeddict(kind) else ()
+    return any(_uses_pydantic(part, seen) for part in (*get_args(kind), *fields))

@@ -1,0 +1,216 @@
+"""Typed buckets of both Python clients, on a real node, and as mypy sees them."""
+
+import pickle
+import re
+import subprocess
+import sys
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from decimal import Decimal
+from uuid import UUID
+
+import msgspec
+import pydantic
+import pytest
+
+import quorate
+from quorate import CallerError, WrongType
+from tests.conftest import PATIENT_TIMEOUT_MS
+
+pytestmark = pytest.mark.integration
+
+
+@dataclass
+class Order:
+    id: UUID
+    placed: datetime
+    total: Decimal
+    items: set[str]
+
+
+class OrderStruct(msgspec.Struct):
+    id: UUID
+    placed: datetime
+    total: Decimal
+    items: set[str]
+
+
+class OrderModel(pydantic.BaseModel, strict=True):
+    id: UUID = pydantic.Field(serialization_alias="orderId")
+    placed: datetime
+    total: Decimal
+    items: set[str]
+
+
+@dataclass
+class Cart:
+    items: set[str] = field(default_factory=set)
+
+
+@dataclass
+class Customer:
+    orders: list[OrderModel]
+
+
+class Login(pydantic.BaseModel):
+    token: pydantic.SecretStr
+
+
+FIELDS = {"id": UUID(int=7), "placed": datetime(2026, 1, 2, 3, 4, 5, 6, UTC), "total": Decimal("0.10"), "items": {"a"}}
+KINDS = [Order, OrderStruct, OrderModel]
+
+
+def union(a, b):
+    return Cart(a.items | b.items)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        *[(kind, kind(**FIELDS)) for kind in KINDS],
+        (Customer, Customer([OrderModel(**FIELDS)])),
+        (dict[str, OrderModel], {"a": OrderModel(**FIELDS)}),
+        (list[Cart], [Cart({"tea"})]),
+        (int | str, "3"),
+    ],
+)
+def test_values_are_stored_as_json_and_read_back_equal(with_each_client, kind, value):
+    async def scenario(db, name):
+        bucket = db.bucket(name, type=kind)
+        assert (await bucket.get("k")).value is None
+        await bucket.put("k", value)
+        got = await bucket.get("k")
+        assert got.value == value == pickle.loads(pickle.dumps(got)).value
+        assert got.siblings[0].content_type == "application/json"
+        if kind in KINDS:
+            assert (await db.bucket(name).get("k")).value["total"] == "0.10"
+
+    with_each_client(scenario)
+
+
+def test_get_and_update_merge_siblings(with_each_client):
+    async def scenario(db, name):
+        carts = db.bucket(name, type=Cart, merge=union)
+        for item in "abc":
+            await carts.put("k", Cart({item}), context="")
+        got = await carts.get("k")
+        assert (len(got), got.value) == (3, Cart({*"abc"}))
+        assert (await carts.get_many(["k"]))["k"].value == got.value
+        assert (await db.bucket(name, merge=lambda a, b: {"n": a.get("n", 1) + 1}).get("k")).value == {"n": 3}
+        with pytest.raises(quorate.SiblingsError):
+            await db.bucket(name, type=Cart).update("k", lambda cart: cart)
+        with pytest.raises(CallerError, match="returned None"):
+            await db.bucket(name, type=Cart, merge=lambda a, b: None).update("k", lambda cart: cart or Cart())
+        assert await carts.update("k", lambda cart: Cart(cart.items - {"a"}), ttl=60) == Cart({*"bc"})
+        assert len(await carts.get("k")) == 1
+
+    with_each_client(scenario)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_value_that_does_not_fit_names_its_key_and_field_and_stays(with_each_client, kind):
+    async def scenario(db, name):
+        stored = {**msgspec.to_builtins(FIELDS), "placed": "confidential"}
+        context = await db.bucket(name).put("order-1", stored)
+        orders = db.bucket(name, type=kind)
+        got = await orders.get("order-1")
+        with pytest.raises(WrongType, match=r"order-1.*placed") as raised:
+            _ = got.value
+        assert "confidential" not in str(raised.value)
+        with pytest.raises(WrongType, match=r"order-1.*placed"):
+            await orders.update("order-1", lambda _: kind(**FIELDS))
+        after = await db.bucket(name).get("order-1")
+        assert (after.value, after.context) == (stored, context)
+
+    with_each_client(scenario)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Cart, Order(**FIELDS)),
+        (Cart, None),
+        (Cart, Cart({1})),
+        (Cart, Cart({object()})),
+        (list[float], [float("nan")]),
+        (OrderModel, OrderModel.model_construct(**{**FIELDS, "items": 3})),
+        (Login, Login(token="sesame")),
+    ],
+)
+def test_a_value_that_would_not_read_back_is_not_written(with_each_client, kind, value):
+    async def scenario(db, name):
+        with pytest.raises(CallerError):
+            await db.bucket(name, type=kind).put("k", value)
+        assert not await db.bucket(name).get("k")
+
+    with_each_client(scenario)
+
+
+def test_types_apply_in_transactions_queries_feeds_and_maps(shared_node):
+    with quorate.connect(shared_node.address(1), timeout_ms=PATIENT_TIMEOUT_MS) as db:
+        carts = db.bucket("everywhere", type=Cart, merge=union)
+        carts.configure(conflicts="none")
+        carts.feed()
+        db.transaction(lambda tx: tx.bucket("everywhere", type=Cart).put("{a}1", Cart({"tea"})))
+        assert db.transaction(lambda tx: tx.bucket("everywhere", type=Cart).get("{a}1").value) == Cart({"tea"})
+        db.bucket("everywhere").put("{a}2", {"items": 1, "owner": "ann"})
+        carts.index("owner").create()
+        with pytest.raises(quorate.ConditionNotMet) as not_met:
+            carts.put("{a}2", Cart(), if_absent=True)
+        listed = dict(carts.range("{a}")), {one.key: one.got for one in carts.changes()}
+        assert [found["{a}1"].value for found in listed] == [Cart({"tea"})] * 2
+        for got in [
+            *[found["{a}2"] for found in (*listed, dict(carts.index("owner").query("ann")))],
+            not_met.value.got,
+        ]:
+            with pytest.raises(WrongType, match=r"\{a\}2.*items"):
+                _ = got.value
+        carts.map("m")["ann"] = Cart({"tea"})
+        assert carts.map("m").all() == {"ann": Cart({"tea"})}
+        for wrong in ({"codec": Cart}, {"type": "Cart"}, {"type": Cart()}, {"merge": 1}):
+            with pytest.raises(CallerError):
+                db.bucket("everywhere", **wrong)
+    assert quorate.aio.TypedBucket[Cart].__origin__ is quorate.aio.Bucket[Cart].__origin__
+
+
+PROGRAM = """
+from dataclasses import dataclass
+from typing import Any, assert_type
+import quorate, quorate.aio
+
+@dataclass
+class Cart:
+    items: set[str]
+
+def union(a: Cart, b: Cart) -> Cart:
+    return Cart(a.items | b.items)
+
+def blocking(db: quorate.Client, tx: quorate.Transaction, plain: quorate.Bucket, got: quorate.Got) -> None:
+    carts = db.bucket("carts", type=Cart, merge=union)
+    assert_type(carts.get("k").value, Cart | None)
+    assert_type(carts.get_many(["k"])["k"].value, Cart | None)
+    assert_type(carts.update("k", lambda cart: cart or Cart(set())), Cart)
+    assert_type(tx.bucket("carts", type=Cart).get("k").value, Cart | None)
+    for untyped in (plain.get("k").value, got.value):
+        assert_type(untyped, Any)
+    assert_type(db.bucket("plain").get("k").value, Any)
+    carts.put("k", Cart(set()))
+    carts.put("k", {"items": []})  # rejected
+    carts.update("k", lambda cart: Cart(cart.items))  # rejected
+    tx.bucket("carts", type=Cart).put("k", 1)  # rejected
+    db.bucket("numbers", type=int, merge=union)  # rejected
+
+async def waiting(db: quorate.aio.Client) -> None:
+    carts: quorate.aio.TypedBucket[Cart] = db.bucket("carts", type=Cart, merge=union)
+    assert_type((await carts.get("k")).value, Cart | None)
+    await carts.put("k", "tea")  # rejected
+"""
+
+
+@pytest.mark.slow
+def test_mypy_knows_the_type_of_a_bucket(tmp_path):
+    (tmp_path / "program.py").write_text(PROGRAM)
+    command = [sys.executable, "-m", "mypy", "--strict", "program.py"]
+    report = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False).stdout
+    rejected = {number for number, line in enumerate(PROGRAM.split("\n"), 1) if line.endswith("# rejected")}
+    assert set(map(int, re.findall(r":(\d+): error", report))) == rejected, report
