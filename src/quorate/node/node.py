@@ -233,8 +233,9 @@ class Node:
 
     def on_introduced(self, member: int) -> None:
         """Mark `member` as connected. Called after the handshake, once both nodes have described their stores."""
+        if not self.peers.connected(member):  # Connected nodes repeat their introduction when a store changes.
+            self.readiness.on_introduced(member)
         self.peers.on_connected(member)
-        self.readiness.on_introduced(member)
         self.ring_service.on_connected(member)
         self.handoff.wake(member)
         self.anti_entropy.wake(member)

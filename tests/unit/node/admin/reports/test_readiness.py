@@ -41,6 +41,16 @@ def test_the_loss_of_a_node_leaves_the_others_ready(size: int) -> None:
     assert ready(cluster) == others
 
 
+def test_the_last_two_nodes_stay_ready_when_they_describe_their_stores_again() -> None:
+    cluster = SmallCluster()
+    cluster.kill(3)
+    settle(cluster)
+    for number in (1, 2):
+        cluster.nodes[number].introductions.again()  # As after delivering hints, or dropping a bucket.
+    cluster.world.run(100)
+    assert ready(cluster) == [1, 2]
+
+
 def test_the_others_can_be_restarted_while_a_node_is_down() -> None:
     cluster = SmallCluster()
     cluster.kill(3)
