@@ -134,7 +134,7 @@ class RespListener:
         self.activity: Activity | None = None  # The sources of KV.TOP and INFO. Both are None in tests.
         self.measures: Measures | None = None
         self.relay: Relay | None = None
-        self.connections_made = self.commands_per_s = self._commands_before = 0
+        self.connections_made = self.connections_rejected = self.commands_per_s = self._commands_before = 0
         self._flush_due: list[Client] = []
         self._closed = self._sweep_was_late = False
         self.tasks = self._start_tasks()
@@ -231,6 +231,7 @@ class RespListener:
             return False
         if len(self.connections) >= self.connections_max:
             if not self._strangers:
+                self.connections_rejected += 1
                 return False
             oldest = next(iter(self._strangers.values()))
             self.forget(oldest)

@@ -25,7 +25,7 @@ SHARDED: Final = 2
 """The kinds of subscriptions."""
 SENTINEL_CHANNELS: Final = frozenset(
     b"+switch-master switch-master +sdown -sdown [-+]sdown +odown -odown [-+]odown +slave +sentinel "
-    b"+slave-reconf-done +replica-reconf-done".split()
+    b"+slave-reconf-done +replica-reconf-done +reboot".split()
 )
 """The channels and patterns of Sentinel clients. Every user may subscribe. Only admins may publish, because a message
 can send clients, with their passwords, to any address."""

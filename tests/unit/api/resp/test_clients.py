@@ -110,3 +110,14 @@ def test_a_killed_client_has_a_limited_time_to_read_its_popped_element():
     assert worker.transport.closed and not worker.transport.aborted
     assert worker.replies(clients.servers[1].timeouts.request_ms) == [b"job"]
     assert worker.transport.aborted
+
+
+def test_the_list_counts_watched_keys():
+    client = Clients().client()
+    client.call("WATCH", "a", "b")
+    assert [one["watch"] for one in described(client)] == ["2"]
+
+
+def test_info_has_the_memory_that_dashboards_divide_by():
+    fields = dict(line.split(b":") for line in Clients().client().call("INFO", "memory").splitlines()[1:])
+    assert int(fields[b"total_system_memory"]) > int(fields[b"used_memory"]) > 0

@@ -144,6 +144,7 @@ def test_connections_are_bounded() -> None:
     [reply] = third.replies()
     assert str(reply) == "ERR max number of clients reached"
     assert third.transport.closed
+    assert b"rejected_connections:1\r\n" in second.call("INFO", "stats")
     assert second.call("PING") == b"PONG"
     second.connection.connection_lost(None)
     assert Session(server=first.server).call("PING") == b"PONG"

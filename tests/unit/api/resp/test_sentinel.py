@@ -82,6 +82,7 @@ def test_any_user_may_follow_the_master_but_not_announce_one():
 
     for line in (b"SENTINEL MASTERS", b"SUBSCRIBE +switch-master", b"PSUBSCRIBE [-+]sdown"):
         assert is_allowed(User(), line)
+    assert is_allowed(User(), b"SUBSCRIBE +sentinel +slave -sdown +sdown +switch-master +reboot"), "as rueidis does"
     assert not is_allowed(User(), b"SUBSCRIBE +switch-master news")
     assert is_allowed(User(write=("*",)), b"PUBLISH news text")
     assert not is_allowed(User(write=("*",)), b"PUBLISH +switch-master elsewhere")

@@ -6,12 +6,12 @@ import os
 import platform
 import sys
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from hashlib import blake2b
 from typing import Final
 
 from quorate import __version__
-from quorate._platform import peak_memory_bytes, resident_bytes
+from quorate._platform import memory_bytes, peak_memory_bytes, resident_bytes
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, without_keys
 from quorate.api.resp.command import ANY_NUMBER
@@ -28,6 +28,7 @@ Fields = dict[str, object]
 
 _PATIENCE_MS: Final = 100
 _PATIENCE_IF_ASKED_MS: Final = 5_000
+_system_memory_bytes: Final = cache(memory_bytes)
 
 
 def _server(server: RespListener, account: Account) -> Fields:
@@ -68,6 +69,7 @@ def _memory(server: RespListener, account: Account) -> Fields:
     resident = resident_bytes()
     sizes = {"used_memory": resident, "used_memory_rss": resident, "used_memory_peak": peak_memory_bytes()}
     sizes["used_memory_peak"] = max(sizes.values())
+    sizes["total_system_memory"] = _system_memory_bytes()
     fields: Fields = {}
     for name, size in sizes.items():
         fields |= {name: size, f"{name}_human": f"{size / (1 << 20):.2f}M"}
@@ -95,7 +97,7 @@ def _persistence(server: RespListener, account: Account) -> Fields:
 
 def _counts(server: RespListener) -> dict[str, float]:
     """Return the node's counters, which never decrease."""
-    counts: dict[str, float] = {"connections": server.connections_made}
+    counts: dict[str, float] = {"connections": server.connections_made, "refused": server.connections_rejected}
     for name, usage in server.command_log.usages.items():
         counts |= {f"{field} {name}": getattr(usage, field) for field in ("calls", "total_ms", "rejected", "failed")}
     if server.measures is not None:
@@ -118,6 +120,7 @@ def _stats(server: RespListener, account: Account) -> Fields:
     channels, patterns, sharded = map(len, server.subscriptions.subscribers)
     fields: Fields = {
         "total_connections_received": counts["connections"],
+        "rejected_connections": counts["refused"],
         "total_commands_processed": sum([counts[f"calls {name}"] for name in names]),
         "instantaneous_ops_per_sec": server.commands_per_s,
         "total_error_replies": sum([counts[f"failed {name}"] + counts[f"rejected {name}"] for name in names]),
@@ -170,7 +173,7 @@ _SECTIONS: Final[dict[str, Callable[[RespListener, Account], Fields]]] = {
     "Memory": _memory,
     "Persistence": _persistence,
     "Stats": _stats,
-    "Replication": lambda server, account: {"role": "master", "connected_slaves": 0},
+    "Replication": lambda server, account: {"role": "master", "connected_slaves": 0, "master_repl_offset": 0},
     "CPU": _processor,
     "Commandstats": _commands,
     "Cluster": lambda server, account: {"cluster_enabled": int(not server.as_redis)},
