@@ -154,6 +154,8 @@ check: static test test-extended releases test-compiled
 format: $(TOOLS)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
+	@PATH="build/bin:$$PATH"; if command -v biome >/dev/null; then biome check --write; \
+	  else echo "make: skipped the dashboard's JavaScript. To install Biome: .ci/install-programs build/bin" >&2; fi
 
 docs: $(INSTALLED)
 	$(BIN)/python -m tools.reference

@@ -25,7 +25,12 @@ PACKAGES: Final = {
     "tc": "iproute2",
 }
 """The programs that `.ci/run` installs, with their Debian packages."""
-CONDA_PACKAGES: Final = {"helm": "kubernetes-helm", "redis-server-8": "redis-server", "weed": "seaweedfs"}
+CONDA_PACKAGES: Final = {
+    "biome": "biome",
+    "helm": "kubernetes-helm",
+    "redis-server-8": "redis-server",
+    "weed": "seaweedfs",
+}
 """Those that it installs from conda-forge."""
 _OTHER_NAMES: Final = {
     "chromium": ("chromium-browser", "google-chrome"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
 from importlib.resources import files
 from typing import get_args
 
@@ -12,6 +13,7 @@ import pytest
 from quorate.dashboard.assets import Asset, load_assets
 from quorate.dynamo.ring.buckets import Conflicts, Durability
 from tests.unit.http_session import Session, run
+from tests.unit.source_tree import ROOT
 
 ASSETS = load_assets()
 NAMES = sorted(name for name in ASSETS if name)
@@ -34,6 +36,14 @@ def test_text_can_never_become_markup_and_nothing_comes_from_elsewhere(name: str
     assert not re.findall(r"(?:https?:)?//[a-z0-9.-]+\.[a-z]{2,}", text.replace(SVG_NAMESPACE, ""))
     assert not re.findall(r"<[^>]+\s(?:on\w+|style)=", text), "the policy forbids them"
     assert len(text.splitlines()) <= 400
+
+
+@pytest.mark.extended
+@pytest.mark.needs("biome")
+def test_the_scripts_pass_the_formatter_and_the_linter() -> None:
+    command = ["biome", "ci", "--error-on-warnings", "--colors=off"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, f"{done.stdout}{done.stderr}Run `make format`."
 
 
 def test_all_that_is_named_is_there() -> None:

@@ -12,27 +12,68 @@ export async function drawActivity() {
   const { hot_keys: hot, large_keys: large, slow_commands: slow, searched, missing } = await get("/v1/cluster/top");
   askedMs = performance.now();
   const rate = (one) => one.reads_per_s + one.writes_per_s;
-  table(byId("hot-keys"), ["bucket", "key", "reads/s", "writes/s", ""], hot.map((one) => h(
-    "tr", {}, keyCells("hot", one), h("td", {}, one.reads_per_s.toFixed(1)), h("td", {}, one.writes_per_s.toFixed(1)), meter(rate(one), rate(hot[0])),
-  )), "No key stands out.");
-  table(byId("large-keys"), ["bucket", "key", "type", "size", ""], large.map((one) => h(
-    "tr", {}, keyCells("large", one), h("td", {}, badge(one.type)), h("td", {}, size(one.size_bytes)), meter(one.size_bytes, large[0].size_bytes),
-  )), searched < 1 ? "Searching …" : "There are no keys.");
-  table(byId("slow-commands"), ["duration", "time", "node", "client", "command"], slow.map((one) => h(
-    "tr", {}, h("th", { scope: "row" }, milliseconds(one.duration_ms)), h("td", {}, clock(one.unix_ms)), h("td", {}, one.node), h("td", {}, one.client),
-    h("td", { class: "text wide mono" }, one.command.map(shown).join(" ")),
-  )), "No command was slow.");
+  table(
+    byId("hot-keys"),
+    ["bucket", "key", "reads/s", "writes/s", ""],
+    hot.map((one) =>
+      h(
+        "tr",
+        {},
+        keyCells("hot", one),
+        h("td", {}, one.reads_per_s.toFixed(1)),
+        h("td", {}, one.writes_per_s.toFixed(1)),
+        meter(rate(one), rate(hot[0])),
+      ),
+    ),
+    "No key stands out.",
+  );
+  table(
+    byId("large-keys"),
+    ["bucket", "key", "type", "size", ""],
+    large.map((one) =>
+      h(
+        "tr",
+        {},
+        keyCells("large", one),
+        h("td", {}, badge(one.type)),
+        h("td", {}, size(one.size_bytes)),
+        meter(one.size_bytes, large[0].size_bytes),
+      ),
+    ),
+    searched < 1 ? "Searching …" : "There are no keys.",
+  );
+  table(
+    byId("slow-commands"),
+    ["duration", "time", "node", "client", "command"],
+    slow.map((one) =>
+      h(
+        "tr",
+        {},
+        h("th", { scope: "row" }, milliseconds(one.duration_ms)),
+        h("td", {}, clock(one.unix_ms)),
+        h("td", {}, one.node),
+        h("td", {}, one.client),
+        h("td", { class: "text wide mono" }, one.command.map(shown).join(" ")),
+      ),
+    ),
+    "No command was slow.",
+  );
   byId("top-note").textContent = [
     searched < 1 && `The search for large keys has covered ${Math.floor(100 * searched)} % of the data.`,
     missing.length && `Not included: ${missing.join(", ")}.`,
-  ].filter(Boolean).join(" ");
+  ]
+    .filter(Boolean)
+    .join(" ");
 }
 
 function keyCells(list, { bucket, key_base64: base64 }) {
   const key = nameOf(bytesOf({ base64 }));
   const href = linkTo(bucket, key);
   const text = isTable(bucket) ? itemKeyOf(key) : shown(key);
-  return [h("td", {}, bucket), h("th", { scope: "row", class: "clip mono" }, h("a", { href, id: list + href, title: text }, text || "(empty)"))];
+  return [
+    h("td", {}, bucket),
+    h("th", { scope: "row", class: "clip mono" }, h("a", { href, id: list + href, title: text }, text || "(empty)")),
+  ];
 }
 
 const meter = (value, max) => h("td", {}, h("progress", { value, max: max || 1, "aria-hidden": "true" }));

@@ -20,7 +20,14 @@ async function ask(path, { method = "GET", headers = {}, body } = {}) {
   const controller = new AbortController();
   const timer = setTimeout(() => controller.abort(), TIMEOUT_MS);
   try {
-    const response = await fetch(path, { method, headers, body, signal: controller.signal, cache: "no-store", redirect: "error" });
+    const response = await fetch(path, {
+      method,
+      headers,
+      body,
+      signal: controller.signal,
+      cache: "no-store",
+      redirect: "error",
+    });
     const bytes = new Uint8Array(await response.arrayBuffer());
     if (!response.ok) throw problemOf(response, bytes);
     return { status: response.status, headers: response.headers, bytes };
@@ -35,7 +42,11 @@ async function ask(path, { method = "GET", headers = {}, body } = {}) {
 function problemOf(response, bytes) {
   try {
     const document = JSON.parse(new TextDecoder().decode(bytes));
-    return new Problem(response.status, document.detail || document.title || document.message || document.Message, document);
+    return new Problem(
+      response.status,
+      document.detail || document.title || document.message || document.Message,
+      document,
+    );
   } catch {
     return new Problem(response.status, `the node answered ${response.status}`);
   }
@@ -67,7 +78,8 @@ export async function dynamodb(operation, request) {
 
 /** A name as a segment of a path. Raises `Problem` for those that no browser sends as they are. */
 export function segment(name) {
-  if (name === "." || name === "..") throw new Problem(400, `browsers cannot put "${name}" in a path; use the command line`);
+  if (name === "." || name === "..")
+    throw new Problem(400, `browsers cannot put "${name}" in a path; use the command line`);
   return escaped(name);
 }
 
@@ -76,7 +88,11 @@ export const where = async (bucket, key) => get(`/v1/where/${segment(bucket)}/${
 /** `{properties, locked}` of a bucket. `locked` says why the user cannot write to it, or is empty. */
 export async function accessTo(bucket) {
   const { properties, may_write: mayWrite } = await get(`/v1/buckets/${segment(bucket)}`);
-  return { properties, locked: mayWrite === false ? "You may only read this bucket." : properties.read_only ? "This bucket is read-only." : "" };
+  return {
+    properties,
+    locked:
+      mayWrite === false ? "You may only read this bucket." : properties.read_only ? "This bucket is read-only." : "",
+  };
 }
 
 export const entryPath = (bucket, key) => `/v1/buckets/${segment(bucket)}/entry?key=${escaped(key)}`;

@@ -16,8 +16,8 @@ import { drawNodes } from "./nodes.js";
 import { drawRegions } from "./regions.js";
 import { followRing, setUpRing } from "./ring.js";
 import { drawStaleness } from "./staleness.js";
-import { drawTasks } from "./tasks.js";
 import { setUpTables } from "./tables.js";
+import { drawTasks } from "./tasks.js";
 
 const POLL_MS = 1000;
 const LATE_MS = 4000;
@@ -30,7 +30,7 @@ let wake = () => {};
 
 function route() {
   const [name, ...rest] = location.hash.slice(1).split("/");
-  return { view: VIEWS.includes(name) ? name : FORMER_VIEWS[name] ?? VIEWS[0], names: rest.map(unescaped) };
+  return { view: VIEWS.includes(name) ? name : (FORMER_VIEWS[name] ?? VIEWS[0]), names: rest.map(unescaped) };
 }
 
 function showView() {
@@ -54,7 +54,7 @@ async function poll() {
   const { level } = drawHealth(cluster, transfers, settings.buckets, await isLocal());
   const down = cluster.members.filter((member) => member.report.state !== "up").length;
   if (down) connection(level === "error" ? "outage" : "degraded", `${down} of ${cluster.members.length} down`);
-  else connection(...level === "error" ? ["outage", "needs attention"] : ["live", "live"]);
+  else connection(...(level === "error" ? ["outage", "needs attention"] : ["live", "live"]));
   followRing(settings.ring, cluster);
   drawNodes(cluster);
   drawRegions(cluster.regions);
@@ -84,7 +84,10 @@ async function run() {
       if (error.status === 403) return showNoAdmin();
       lostAt ??= Date.now();
       connection("lost", `${error.message} since ${clock(lostAt)}`);
-      drawUnknownHealth("This node does not answer", "The figures below are out of date. Open the dashboard of another node.");
+      drawUnknownHealth(
+        "This node does not answer",
+        "The figures below are out of date. Open the dashboard of another node.",
+      );
     } finally {
       clearTimeout(late);
     }
@@ -109,7 +112,8 @@ function connection(state, text) {
 }
 
 function onKey(event) {
-  if (event.key !== "/" || event.ctrlKey || event.metaKey || event.target.closest("input, textarea, select, dialog")) return;
+  if (event.key !== "/" || event.ctrlKey || event.metaKey || event.target.closest("input, textarea, select, dialog"))
+    return;
   event.preventDefault();
   if (route().view !== "data") {
     history.pushState(null, "", "#data");

@@ -3,7 +3,7 @@
 import { dynamodb, get, segment } from "./api.js";
 import { badge, byId, counted, duration, h, say, show, size, sum, table } from "./dom.js";
 import { closeEntry, newEntry, openEntry, watchEdits } from "./entry.js";
-import { ALL, TABLES_BUCKET, TABLE_PREFIX, escaped, isTable, kindOf, linkTo, same, shown } from "./names.js";
+import { ALL, escaped, isTable, kindOf, linkTo, same, shown, TABLE_PREFIX, TABLES_BUCKET } from "./names.js";
 import { openTable } from "./tables.js";
 
 const PAGE_KEYS = 50;
@@ -28,11 +28,13 @@ export function setUpBrowser() {
     if (buckets.some((one) => text.startsWith(`${one.bucket}:`))) searchAll(text);
     else beginSearch();
   });
-  byId("keys-everywhere").addEventListener("click", () => searchAll(isPattern(search.text) ? search.text : `*${search.text.replaceAll("\\", "\\\\")}*`));
+  byId("keys-everywhere").addEventListener("click", () =>
+    searchAll(isPattern(search.text) ? search.text : `*${search.text.replaceAll("\\", "\\\\")}*`),
+  );
   byId("keys-more").addEventListener("click", () => continueSearch(search));
   byId("data-more-buckets").addEventListener("click", () => loadBuckets(bucketsCursor));
   byId("data-more-tables").addEventListener("click", () => loadTables(lastTable));
-  byId("key-new").addEventListener("click", () => newEntry(bucket === ALL ? "" : bucket ?? ""));
+  byId("key-new").addEventListener("click", () => newEntry(bucket === ALL ? "" : (bucket ?? "")));
   for (const id of ["keys", "data-buckets", "data-tables"]) byId(id).addEventListener("keydown", onArrow);
   watchEdits(onEdited);
 }
@@ -54,11 +56,21 @@ export async function openData(newBucket, ...rest) {
 async function loadBuckets(cursor = "", pagesLeft = BUCKET_PAGES) {
   try {
     const page = await get(`/v1/buckets${cursor && `?cursor=${cursor}`}`);
-    buckets = [...(cursor ? buckets.filter((old) => !page.buckets.some((one) => same(one.bucket, old.bucket))) : []), ...page.buckets.filter((one) => !isTable(one.bucket) && one.bucket !== TABLES_BUCKET)];
+    buckets = [
+      ...(cursor ? buckets.filter((old) => !page.buckets.some((one) => same(one.bucket, old.bucket))) : []),
+      ...page.buckets.filter((one) => !isTable(one.bucket) && one.bucket !== TABLES_BUCKET),
+    ];
     buckets.sort((one, other) => shown(one.bucket).localeCompare(shown(other.bucket), "en", { numeric: true }));
     bucketsCursor = page.cursor ?? "";
     byId("data-more-buckets").hidden = !bucketsCursor || pagesLeft > 1;
-    say(byId("data-note"), bucketsCursor && pagesLeft > 1 ? "Counting …" : buckets.length ? `Counts are estimates${page.incomplete ? ", and some replicas did not answer" : ""}.` : "There are no keys yet.");
+    say(
+      byId("data-note"),
+      bucketsCursor && pagesLeft > 1
+        ? "Counting …"
+        : buckets.length
+          ? `Counts are estimates${page.incomplete ? ", and some replicas did not answer" : ""}.`
+          : "There are no keys yet.",
+    );
     if (!cursor && page.buckets.some((one) => isTable(one.bucket))) await loadTables();
   } catch (error) {
     say(byId("data-note"), error.message, true);
@@ -76,7 +88,7 @@ async function loadBuckets(cursor = "", pagesLeft = BUCKET_PAGES) {
 async function loadTables(after) {
   try {
     const page = await dynamodb("ListTables", { ExclusiveStartTableName: after });
-    tables = [...after ? tables : [], ...page.TableNames.map((name) => TABLE_PREFIX + name)];
+    tables = [...(after ? tables : []), ...page.TableNames.map((name) => TABLE_PREFIX + name)];
     lastTable = page.LastEvaluatedTableName;
     drawBuckets();
   } catch (error) {
@@ -85,14 +97,31 @@ async function loadTables(after) {
 }
 
 function drawBuckets() {
-  const pick = (name, label, note, kind) => h("li", {}, h(
-    "a", { href: linkTo(name), id: `pick-${escaped(name)}`, "aria-current": same(name, bucket) && "true" },
-    h("span", { class: "bar" }, h("span", { class: "name" }, label), kind && badge(`kind ${kind}`, kind)), note && h("span", { class: "note" }, note),
-  ));
-  const amount = (some) => `${counted(sum(some.map((one) => one.keys ?? 0)), "key")} · ${size(sum(some.map((one) => one.bytes ?? 0)))}`;
-  show(byId("data-buckets"), buckets.length > 0 && pick(ALL, "All buckets", amount(buckets)), buckets.map((one) => pick(one.bucket, shown(one.bucket), amount([one]), kindOf(one))));
-  byId("key-new").hidden = buckets.some((one) => same(one.bucket, bucket) && (one.may_write === false || one.properties.read_only));
-  show(byId("data-tables"), tables.map((name) => pick(name, name.slice(TABLE_PREFIX.length))));
+  const pick = (name, label, note, kind) =>
+    h(
+      "li",
+      {},
+      h(
+        "a",
+        { href: linkTo(name), id: `pick-${escaped(name)}`, "aria-current": same(name, bucket) && "true" },
+        h("span", { class: "bar" }, h("span", { class: "name" }, label), kind && badge(`kind ${kind}`, kind)),
+        note && h("span", { class: "note" }, note),
+      ),
+    );
+  const amount = (some) =>
+    `${counted(sum(some.map((one) => one.keys ?? 0)), "key")} · ${size(sum(some.map((one) => one.bytes ?? 0)))}`;
+  show(
+    byId("data-buckets"),
+    buckets.length > 0 && pick(ALL, "All buckets", amount(buckets)),
+    buckets.map((one) => pick(one.bucket, shown(one.bucket), amount([one]), kindOf(one))),
+  );
+  byId("key-new").hidden = buckets.some(
+    (one) => same(one.bucket, bucket) && (one.may_write === false || one.properties.read_only),
+  );
+  show(
+    byId("data-tables"),
+    tables.map((name) => pick(name, name.slice(TABLE_PREFIX.length))),
+  );
   byId("data-tables-part").hidden = !tables.length;
   byId("data-more-tables").hidden = !lastTable;
 }
@@ -120,13 +149,23 @@ async function continueSearch(own) {
   own.running = true;
   drawKeys();
   try {
-    for (let count = 0; count < REQUESTS_MAX && own === search && own.cursor !== null && own.entries.length < wanted; count += 1) {
-      const limit = bucket === ALL || isPattern(own.text) ? Math.min(EXAMINED_MAX, PAGE_KEYS * 2 ** count) : wanted - own.entries.length;
+    for (
+      let count = 0;
+      count < REQUESTS_MAX && own === search && own.cursor !== null && own.entries.length < wanted;
+      count += 1
+    ) {
+      const limit =
+        bucket === ALL || isPattern(own.text)
+          ? Math.min(EXAMINED_MAX, PAGE_KEYS * 2 ** count)
+          : wanted - own.entries.length;
       const page = await get(`${searchPath(own.text)}&limit=${limit}${own.cursor && `&cursor=${escaped(own.cursor)}`}`);
       own.entries.push(...page.entries.filter((entry) => !isTable(entry.bucket) && entry.bucket !== TABLES_BUCKET));
       own.cursor = page.cursor;
     }
-    if (own.cursor === null) own.entries.sort((one, other) => shown(one.redis_name).localeCompare(shown(other.redis_name), "en", { numeric: true }));
+    if (own.cursor === null)
+      own.entries.sort((one, other) =>
+        shown(one.redis_name).localeCompare(shown(other.redis_name), "en", { numeric: true }),
+      );
     own.error = "";
   } catch (error) {
     own.error = error.message;
@@ -136,7 +175,8 @@ async function continueSearch(own) {
 }
 
 function searchPath(text) {
-  if (bucket === ALL) return `/v1/entries?match=${escaped(isPattern(text) ? text : `${text.replaceAll("\\", "\\\\")}*`)}`;
+  if (bucket === ALL)
+    return `/v1/entries?match=${escaped(isPattern(text) ? text : `${text.replaceAll("\\", "\\\\")}*`)}`;
   return `/v1/buckets/${segment(bucket)}/entries?${isPattern(text) ? "match" : "prefix"}=${escaped(text)}`;
 }
 
@@ -144,26 +184,41 @@ function drawKeys() {
   const { entries, cursor, running, error } = search;
   byId("keys-title").textContent = bucket === undefined ? "Keys" : bucket === ALL ? "All buckets" : shown(bucket);
   byId("keys-everywhere").hidden = bucket === ALL || !search.text || entries.length > 0 || cursor !== null;
-  table(byId("keys"), [bucket === ALL ? "Redis name" : "key", "type", "size", "expires in"], entries.map(row), running ? "Searching …" : cursor === null ? "No keys found." : "No keys found so far.");
+  table(
+    byId("keys"),
+    [bucket === ALL ? "Redis name" : "key", "type", "size", "expires in"],
+    entries.map(row),
+    running ? "Searching …" : cursor === null ? "No keys found." : "No keys found so far.",
+  );
   byId("keys-more").hidden = cursor === null || Boolean(running);
-  say(byId("keys-note"), error || (running ? "" : `${counted(entries.length, "key")}${cursor === null ? "" : " so far"}`), Boolean(error));
+  say(
+    byId("keys-note"),
+    error || (running ? "" : `${counted(entries.length, "key")}${cursor === null ? "" : " so far"}`),
+    Boolean(error),
+  );
 }
 
 function row(entry) {
   const href = bucket === ALL ? `${linkTo(ALL, entry.bucket)}/${escaped(entry.key)}` : linkTo(bucket, entry.key);
   const name = shown(bucket === ALL ? entry.redis_name : entry.key);
   return h(
-    "tr", { "aria-current": same(entry.bucket, chosen[0]) && same(entry.key, chosen[1]) && "true" },
+    "tr",
+    { "aria-current": same(entry.bucket, chosen[0]) && same(entry.key, chosen[1]) && "true" },
     h("th", { scope: "row", class: "clip mono" }, h("a", { href, id: href, title: name }, name || "(empty)")),
     h("td", {}, entry.siblings > 1 ? badge("siblings", `${entry.siblings} siblings`) : badge(entry.type)),
-    h("td", {}, size(entry.size_bytes)), h("td", {}, entry.ttl_ms === null ? "–" : duration(entry.ttl_ms / 1000)),
+    h("td", {}, size(entry.size_bytes)),
+    h("td", {}, entry.ttl_ms === null ? "–" : duration(entry.ttl_ms / 1000)),
   );
 }
 
 /** Keep the lists true after an edit, without losing the search. */
 function onEdited(editedBucket, editedKey, entry) {
-  const at = bucket === ALL || same(editedBucket, bucket) ? search.entries.findIndex((one) => same(one.redis_name, entry.redis_name)) : null;
-  const rows = entry.type === "none" ? [] : [{ ...entry, bucket: editedBucket, key: editedKey, siblings: entry.siblings.length }];
+  const at =
+    bucket === ALL || same(editedBucket, bucket)
+      ? search.entries.findIndex((one) => same(one.redis_name, entry.redis_name))
+      : null;
+  const rows =
+    entry.type === "none" ? [] : [{ ...entry, bucket: editedBucket, key: editedKey, siblings: entry.siblings.length }];
   if (at !== null) search.entries.splice(Math.max(0, at), at < 0 ? 0 : 1, ...rows);
   drawKeys();
   if (at === null || at < 0 || !rows.length) loadBuckets();

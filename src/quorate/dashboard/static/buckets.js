@@ -2,12 +2,16 @@
 
 import { get, segment, send } from "./api.js";
 import { badge, byId, confirmed, duration, h, number, say, show, size, table } from "./dom.js";
-import { TABLES_BUCKET, escaped, isTable, kindOf, linkTo, shown } from "./names.js";
+import { escaped, isTable, kindOf, linkTo, shown, TABLES_BUCKET } from "./names.js";
 
 const FIELDS = {
-  n: ["Replicas (n)", "number"], r: ["Read quorum (r)", "number"], w: ["Write quorum (w)", "number"],
-  conflicts: ["Conflicts", ["siblings", "lww", "none"]], ttl: ["TTL in s (0: forever)", "number"],
-  durability: ["Durability", ["os", "fsync"]], strict: ["Strict", ["false", "true"]],
+  n: ["Replicas (n)", "number"],
+  r: ["Read quorum (r)", "number"],
+  w: ["Write quorum (w)", "number"],
+  conflicts: ["Conflicts", ["siblings", "lww", "none"]],
+  ttl: ["TTL in s (0: forever)", "number"],
+  durability: ["Durability", ["os", "fsync"]],
+  strict: ["Strict", ["false", "true"]],
   placement: ["Placement", ["spread", "together"]],
 };
 const FURTHER = { regions: ["Regions", "text"] }; // Shown where it is set.
@@ -15,11 +19,17 @@ const PAGES_MAX = 50;
 let loaded = null;
 
 /** The properties as a person sets them. */
-const settings = ({ every_region: each, pinned_to: _, placement = "spread", ...others }) => ({ ...others, placement, ...(each && { w: "each" }) });
+const settings = ({ every_region: each, pinned_to: _, placement = "spread", ...others }) => ({
+  ...others,
+  placement,
+  ...(each && { w: "each" }),
+});
 
 export function setUpBuckets() {
   byId("bucket-load").addEventListener("click", () => load());
-  byId("bucket-name").addEventListener("input", () => { byId("bucket-save").disabled = true; });
+  byId("bucket-name").addEventListener("input", () => {
+    byId("bucket-save").disabled = true;
+  });
   byId("bucket-form").addEventListener("submit", (event) => {
     event.preventDefault();
     (loaded && !byId("bucket-save").disabled ? save : load)();
@@ -33,11 +43,21 @@ export async function drawBuckets() {
   for (let count = 0; count < PAGES_MAX && (!count || page.cursor); count += 1) {
     page = await get(`/v1/buckets${page.cursor ? `?cursor=${page.cursor}` : ""}`);
     for (const one of page.buckets) found.set(escaped(one.bucket), one);
-    const buckets = [...found.values()].filter(({ bucket }) => bucket !== TABLES_BUCKET).sort((one, other) => shown(one.bucket).localeCompare(shown(other.bucket), "en"));
-    table(byId("bucket-list"), ["bucket", "kind", "keys", "size", "n / r / w", "TTL", "writes", ""], buckets.map(row), page.cursor ? "Counting …" : "There are no buckets yet. A bucket exists as soon as you write to it.");
+    const buckets = [...found.values()]
+      .filter(({ bucket }) => bucket !== TABLES_BUCKET)
+      .sort((one, other) => shown(one.bucket).localeCompare(shown(other.bucket), "en"));
+    table(
+      byId("bucket-list"),
+      ["bucket", "kind", "keys", "size", "n / r / w", "TTL", "writes", ""],
+      buckets.map(row),
+      page.cursor ? "Counting …" : "There are no buckets yet. A bucket exists as soon as you write to it.",
+    );
   }
-  const defaults = Object.entries(settings(page.defaults)).map(([name, value]) => `${name}=${value}`).join(", ");
-  byId("bucket-defaults").textContent = `${page.cursor ? "More buckets exist: `quorate bucket list` shows all. " : ""}Sizes are estimates for one copy${page.incomplete ? ", and some replicas did not answer" : ""}. New buckets have ${defaults}.`;
+  const defaults = Object.entries(settings(page.defaults))
+    .map(([name, value]) => `${name}=${value}`)
+    .join(", ");
+  byId("bucket-defaults").textContent =
+    `${page.cursor ? "More buckets exist: `quorate bucket list` shows all. " : ""}Sizes are estimates for one copy${page.incomplete ? ", and some replicas did not answer" : ""}. New buckets have ${defaults}.`;
 }
 
 function row(one) {
@@ -45,10 +65,28 @@ function row(one) {
   const { n, r, w, ttl, durability, strict, read_only: readOnly } = settings(one.properties);
   const change = () => load(bucket).then(() => byId("bucket-form").scrollIntoView({ block: "nearest" }));
   return h(
-    "tr", {}, h("th", { scope: "row", class: "text" }, h("a", { href: linkTo(bucket) }, shown(bucket))), h("td", {}, badge(`kind ${kindOf(one)}`, kindOf(one))),
-    h("td", {}, isTable(bucket) ? "–" : number(keys)), h("td", {}, size(bytes)), h("td", {}, `${n} / ${r} / ${w}`), h("td", {}, ttl ? duration(ttl) : "–"),
-    h("td", {}, readOnly ? "read-only" : `${durability === "fsync" ? "synced to disk" : "buffered by the OS"}${strict ? ", strict" : ""}`),
-    h("td", {}, typeof bucket === "string" && !isTable(bucket) && h("button", { type: "button", class: "quiet", on: { click: change } }, "Change")),
+    "tr",
+    {},
+    h("th", { scope: "row", class: "text" }, h("a", { href: linkTo(bucket) }, shown(bucket))),
+    h("td", {}, badge(`kind ${kindOf(one)}`, kindOf(one))),
+    h("td", {}, isTable(bucket) ? "–" : number(keys)),
+    h("td", {}, size(bytes)),
+    h("td", {}, `${n} / ${r} / ${w}`),
+    h("td", {}, ttl ? duration(ttl) : "–"),
+    h(
+      "td",
+      {},
+      readOnly
+        ? "read-only"
+        : `${durability === "fsync" ? "synced to disk" : "buffered by the OS"}${strict ? ", strict" : ""}`,
+    ),
+    h(
+      "td",
+      {},
+      typeof bucket === "string" &&
+        !isTable(bucket) &&
+        h("button", { type: "button", class: "quiet", on: { click: change } }, "Change"),
+    ),
   );
 }
 
@@ -66,15 +104,25 @@ async function load(name = byId("bucket-name").value) {
 function draw({ bucket, properties: found }) {
   const properties = settings(found);
   loaded = { bucket, properties };
-  show(byId("bucket-fields"), Object.entries({ ...FIELDS, ...FURTHER }).filter(([name]) => name in properties).map(([name, [label, kind]]) => {
-    const id = `bucket-field-${name}`;
-    const value = String(properties[name]);
-    const field = Array.isArray(kind)
-      ? h("select", { id }, kind.map((choice) => h("option", { value: choice, selected: choice === value }, choice)))
-      : typeof properties[name] === "string" ? h("input", { id, type: "text", required: true, value })
-      : h("input", { id, type: "number", min: name === "ttl" ? 0 : 1, required: true, value });
-    return h("label", {}, label, field);
-  }));
+  show(
+    byId("bucket-fields"),
+    Object.entries({ ...FIELDS, ...FURTHER })
+      .filter(([name]) => name in properties)
+      .map(([name, [label, kind]]) => {
+        const id = `bucket-field-${name}`;
+        const value = String(properties[name]);
+        const field = Array.isArray(kind)
+          ? h(
+              "select",
+              { id },
+              kind.map((choice) => h("option", { value: choice, selected: choice === value }, choice)),
+            )
+          : typeof properties[name] === "string"
+            ? h("input", { id, type: "text", required: true, value })
+            : h("input", { id, type: "number", min: name === "ttl" ? 0 : 1, required: true, value });
+        return h("label", {}, label, field);
+      }),
+  );
   byId("bucket-save").disabled = false;
 }
 
@@ -82,11 +130,25 @@ async function save() {
   const changes = {};
   for (const [name, value] of Object.entries(loaded.properties)) {
     const text = byId(`bucket-field-${name}`)?.value ?? String(value);
-    if (text !== String(value)) changes[name] = typeof value === "number" || (name === "w" && text !== "each") ? Number(text) : typeof value === "boolean" ? text === "true" : text;
+    if (text !== String(value))
+      changes[name] =
+        typeof value === "number" || (name === "w" && text !== "each")
+          ? Number(text)
+          : typeof value === "boolean"
+            ? text === "true"
+            : text;
   }
   if (!Object.keys(changes).length) return say(byId("bucket-result"), "No change.");
   const dropsSiblings = changes.conflicts && loaded.properties.conflicts === "siblings";
-  if (dropsSiblings && !(await confirmed("Drop all siblings?", "Each key of this bucket keeps only its latest value. The others are lost for good.", "Change the bucket"))) return;
+  if (
+    dropsSiblings &&
+    !(await confirmed(
+      "Drop all siblings?",
+      "Each key of this bucket keeps only its latest value. The others are lost for good.",
+      "Change the bucket",
+    ))
+  )
+    return;
   try {
     draw(await send("PUT", `/v1/buckets/${segment(loaded.bucket)}`, changes));
     say(byId("bucket-result"), "Changed.");

@@ -36,7 +36,7 @@ export function setUpCommands() {
     if (!step && !completion) return;
     event.preventDefault();
     recalled = Math.max(0, Math.min(typed.length, recalled + (step ?? 0)));
-    fill(completion ? `${completion} ` : typed[recalled] ?? "");
+    fill(completion ? `${completion} ` : (typed[recalled] ?? ""));
   });
   byId("command-clear").addEventListener("click", () => show(byId("transcript")));
 }
@@ -44,7 +44,10 @@ export function setUpCommands() {
 export async function openCommands() {
   byId("command").focus();
   const docs = summaries ? [] : await call("COMMAND", "DOCS").catch(() => []);
-  if (docs.length) summaries = new Map(Object.entries(fieldsOf(docs)).map(([name, one]) => [name.toUpperCase(), fieldsOf(one).summary]));
+  if (docs.length)
+    summaries = new Map(
+      Object.entries(fieldsOf(docs)).map(([name, one]) => [name.toUpperCase(), fieldsOf(one).summary]),
+    );
 }
 
 function fill(text) {
@@ -54,25 +57,45 @@ function fill(text) {
 
 /** The names of the commands that the line may become. */
 function hints() {
-  const [, name, space] = byId("command").value.toUpperCase().match(/^\s*(\S*)(\s?)/);
-  return [...summaries?.keys() ?? []].filter((one) => name && (space ? one === name : one.startsWith(name))).sort().slice(0, HINTS_MAX);
+  const [, name, space] = byId("command")
+    .value.toUpperCase()
+    .match(/^\s*(\S*)(\s?)/);
+  return [...(summaries?.keys() ?? [])]
+    .filter((one) => name && (space ? one === name : one.startsWith(name)))
+    .sort()
+    .slice(0, HINTS_MAX);
 }
 
 function drawHints() {
   const names = hints();
-  show(byId("command-hints"), names.map((name) => [h("code", {}, name), " "]), names.length === 1 && summaries.get(names[0]));
+  show(
+    byId("command-hints"),
+    names.map((name) => [h("code", {}, name), " "]),
+    names.length === 1 && summaries.get(names[0]),
+  );
 }
 
 async function enter(line) {
   const output = h("div", { class: "reply note" }, "Running …");
   const transcript = byId("transcript");
-  transcript.append(h("li", {}, h("p", {}, h("span", { class: "note" }, `${byId("command-prompt").textContent} `), shown(line)), output));
+  transcript.append(
+    h(
+      "li",
+      {},
+      h("p", {}, h("span", { class: "note" }, `${byId("command-prompt").textContent} `), shown(line)),
+      output,
+    ),
+  );
   if (transcript.children.length > LINES_MAX) transcript.firstChild.remove();
   let result;
   try {
     result = await execute(split(line));
   } catch (error) {
-    result = h("p", { class: "error" }, error.status === 0 || error.status === 504 ? `Outcome unknown: ${error.message}.` : error.message);
+    result = h(
+      "p",
+      { class: "error" },
+      error.status === 0 || error.status === 504 ? `Outcome unknown: ${error.message}.` : error.message,
+    );
   }
   output.className = "reply";
   show(output, result);
@@ -82,8 +105,12 @@ async function enter(line) {
 
 async function execute(command) {
   const name = shown(command[0]).toUpperCase();
-  if (name === "WATCH") throw new Error("WATCH cannot run here, because it needs a lasting connection. Use a Redis client, such as redis-cli.");
-  if (name === "HELP") return h("p", {}, prose("Type the start of a command to see its summary. `COMMAND LIST` shows all commands."));
+  if (name === "WATCH")
+    throw new Error(
+      "WATCH cannot run here, because it needs a lasting connection. Use a Redis client, such as redis-cli.",
+    );
+  if (name === "HELP")
+    return h("p", {}, prose("Type the start of a command to see its summary. `COMMAND LIST` shows all commands."));
   if (DESTRUCTIVE.includes(name)) {
     byId("command").blur(); // Otherwise Chromium returns the focus without a caret.
     const isWanted = await confirmed("Delete all of these keys?", command.map(shown).join(" "));
@@ -99,19 +126,29 @@ async function execute(command) {
     queued.push(command);
     return view({ status: "QUEUED" });
   }
-  const commands = [...database === "0" ? [] : [["SELECT", database]], ...queued ?? [], command];
+  const commands = [...(database === "0" ? [] : [["SELECT", database]]), ...(queued ?? []), command];
   queued = null;
   const { replies, truncated } = await run(...commands);
   if (name === "SELECT" && replies.at(-1)?.status) database = String(Number(command[1]));
   const last = replies.length === commands.length ? replies.splice(-1) : [];
-  return [...replies.filter((reply) => reply?.error), ...last].map(view).concat(truncated && h("p", { class: "note" }, "The rest of the reply is cut off."));
+  return [...replies.filter((reply) => reply?.error), ...last]
+    .map(view)
+    .concat(truncated && h("p", { class: "note" }, "The rest of the reply is cut off."));
 }
 
 function view(reply) {
   if (reply === null) return h("p", { class: "note" }, "(nil)");
-  if (Array.isArray(reply)) return reply.length ? h("ol", {}, reply.map((one) => h("li", {}, view(one)))) : h("p", { class: "note" }, "(empty array)");
+  if (Array.isArray(reply))
+    return reply.length
+      ? h(
+          "ol",
+          {},
+          reply.map((one) => h("li", {}, view(one))),
+        )
+      : h("p", { class: "note" }, "(empty array)");
   if (reply.error) return h("p", { class: "error" }, shown(reply.error));
-  if (reply.integer) return h("p", {}, h("span", { class: "note" }, "(integer) "), h("span", { class: "json-literal" }, reply.integer));
+  if (reply.integer)
+    return h("p", {}, h("span", { class: "note" }, "(integer) "), h("span", { class: "json-literal" }, reply.integer));
   if (reply.status) return h("p", {}, shown(reply.status));
   const tree = parse(reply);
   if (tree) return highlighted(tree);

@@ -25,7 +25,11 @@ function fill(element, { on = {}, data = {}, ...attributes }, children) {
   return element;
 }
 
-const nodesOf = (children) => children.flat(3).filter((child) => child !== null && child !== undefined && child !== false).map(asNode);
+const nodesOf = (children) =>
+  children
+    .flat(3)
+    .filter((child) => child !== null && child !== undefined && child !== false)
+    .map(asNode);
 
 const asNode = (child) => (child instanceof Node ? child : document.createTextNode(String(child)));
 
@@ -39,12 +43,28 @@ export function show(parent, ...children) {
 /** Fill a table: `columns` are texts, `rows` elements. Without rows it shows `empty`, if that is given. */
 export function table(parent, columns, rows, empty = "") {
   if (empty && !rows.length) return show(parent, h("tbody", {}, h("tr", {}, h("td", { class: "empty" }, empty))));
-  return show(parent, h("thead", {}, h("tr", {}, columns.map((column) => h("th", { scope: "col" }, column)))), h("tbody", {}, rows));
+  return show(
+    parent,
+    h(
+      "thead",
+      {},
+      h(
+        "tr",
+        {},
+        columns.map((column) => h("th", { scope: "col" }, column)),
+      ),
+    ),
+    h("tbody", {}, rows),
+  );
 }
 
 export function duration(seconds) {
   if (seconds === null || seconds === undefined) return "–";
-  for (const [size, unit] of [[86400, "d"], [3600, "h"], [60, "min"]]) {
+  for (const [size, unit] of [
+    [86400, "d"],
+    [3600, "h"],
+    [60, "min"],
+  ]) {
     if (seconds >= size) return `${(seconds / size).toFixed(1)} ${unit}`;
   }
   return `${Math.round(seconds)} s`;
@@ -61,7 +81,12 @@ export function size(bytes) {
 
 export const number = (value) => (value === null || value === undefined ? "–" : Math.round(value).toLocaleString("en"));
 
-export const milliseconds = (value) => (value === null ? "–" : value >= 1000 ? `${Number((value / 1000).toPrecision(3))} s` : `${Number(value.toPrecision(value < 10 ? 2 : 3))} ms`);
+export const milliseconds = (value) =>
+  value === null
+    ? "–"
+    : value >= 1000
+      ? `${Number((value / 1000).toPrecision(3))} s`
+      : `${Number(value.toPrecision(value < 10 ? 2 : 3))} ms`;
 
 export const clock = (unixMs) => new Date(unixMs).toLocaleTimeString("en-GB");
 

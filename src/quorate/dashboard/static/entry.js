@@ -2,7 +2,7 @@
 
 import { accessTo, entryPath, get, send, where } from "./api.js";
 import { badge, byId, clock, confirmed, counted, duration, fact, h, number, say, show, size, table } from "./dom.js";
-import { TYPES, addForm, editorOf, stringForm } from "./editors.js";
+import { addForm, editorOf, stringForm, TYPES } from "./editors.js";
 import { groupsOf } from "./groups.js";
 import { escaped, isTable, linkTo, shown } from "./names.js";
 import { showPlace } from "./ring.js";
@@ -28,7 +28,8 @@ export function closeEntry() {
 export async function openEntry(bucket, key, view = {}) {
   current = { after: null, text: "", reverse: false, ...view, bucket, key };
   say(byId("entry-result"), "");
-  if (await load(current) && byId("entry").getBoundingClientRect().top > innerHeight / 2) byId("entry").scrollIntoView();
+  if ((await load(current)) && byId("entry").getBoundingClientRect().top > innerHeight / 2)
+    byId("entry").scrollIntoView();
 }
 
 async function load(own) {
@@ -57,7 +58,8 @@ async function readPage(own) {
     const entry = await get(entryPath(own.bucket, own.key) + query);
     members.push(...entry.members);
     ({ after } = entry);
-    if (!own.text || after === null || members.length >= PAGE_ROWS || count >= REQUESTS_MAX || own !== current) return { ...entry, members };
+    if (!own.text || after === null || members.length >= PAGE_ROWS || count >= REQUESTS_MAX || own !== current)
+      return { ...entry, members };
     byId("entry").querySelector("#member-search-go")?.replaceChildren("Searching …");
   }
 }
@@ -72,7 +74,11 @@ async function post(bucket, key, edit) {
     return true;
   } catch (error) {
     const unknown = error.status === 504 || error.status === 0;
-    say(byId("entry-result"), unknown ? `Outcome unknown: ${error.message}. Reload the key.` : `Not done: ${error.message}.`, true);
+    say(
+      byId("entry-result"),
+      unknown ? `Outcome unknown: ${error.message}. Reload the key.` : `Not done: ${error.message}.`,
+      true,
+    );
     return false;
   } finally {
     busy = false;
@@ -91,44 +97,89 @@ function draw(own, entry, locked) {
   const { bucket, key } = own;
   const exists = entry.type !== "none";
   const edit = (change) => apply(own, change);
-  const button = (id, text, click, look = "quiet") => h("button", { type: "button", id, class: look, on: { click } }, text);
+  const button = (id, text, click, look = "quiet") =>
+    h("button", { type: "button", id, class: look, on: { click } }, text);
   const view = (change) => openEntry(bucket, key, { ...own, after: null, ...change });
-  const remove = async () => (await confirmed("Delete this key?", `${shown(bucket)}: ${shown(key)}`)) && edit({ action: "delete" });
+  const remove = async () =>
+    (await confirmed("Delete this key?", `${shown(bucket)}: ${shown(key)}`)) && edit({ action: "delete" });
   show(
     byId("entry"),
-    h("div", { class: "bar" }, h("h2", { id: "entry-key" }, shown(key) || "(empty)"), h(
-      "div", { class: "row" }, button("entry-reload", "Reload", () => view({ after: own.after })), exists && button("entry-delete", "Delete …", remove, "danger writes"),
-    )),
-    exists ? [
+    h(
+      "div",
+      { class: "bar" },
+      h("h2", { id: "entry-key" }, shown(key) || "(empty)"),
       h(
-        "dl", { class: "facts" }, fact("Type", badge(entry.type), "entry-type"), fact("Size", size(entry.size_bytes)),
-        entry.type !== "string" && fact(TYPES[entry.type].counts, number(entry.count), "entry-count"),
-        fact("Expires", entry.ttl_ms === null ? "never" : `in ${duration(entry.ttl_ms / 1000)}`, "entry-ttl"),
-        fact("Redis name", h("span", { class: "mono" }, shown(entry.redis_name)), "entry-name"),
+        "div",
+        { class: "row" },
+        button("entry-reload", "Reload", () => view({ after: own.after })),
+        exists && button("entry-delete", "Delete …", remove, "danger writes"),
       ),
-      locked && h("p", { class: "note", id: "entry-locked" }, locked),
-      TYPES[entry.type]?.searchable && searchForm(own, entry.type, view),
-      editorOf(entry, edit, (own.after !== null || entry.after !== null) && h(
-        "div", { class: "row" }, own.after !== null && button("page-first", "First page", () => view({})),
-        entry.after !== null && button("page-next", own.text ? "Search further" : "Next page", () => view({ after: entry.after })),
-      )),
-      entry.type === "stream" && groupsOf(entry.redis_name),
-      ttlForm(entry, edit),
-    ] : h("p", { class: "empty" }, "This key holds no value."),
+    ),
+    exists
+      ? [
+          h(
+            "dl",
+            { class: "facts" },
+            fact("Type", badge(entry.type), "entry-type"),
+            fact("Size", size(entry.size_bytes)),
+            entry.type !== "string" && fact(TYPES[entry.type].counts, number(entry.count), "entry-count"),
+            fact("Expires", entry.ttl_ms === null ? "never" : `in ${duration(entry.ttl_ms / 1000)}`, "entry-ttl"),
+            fact("Redis name", h("span", { class: "mono" }, shown(entry.redis_name)), "entry-name"),
+          ),
+          locked && h("p", { class: "note", id: "entry-locked" }, locked),
+          TYPES[entry.type]?.searchable && searchForm(own, entry.type, view),
+          editorOf(
+            entry,
+            edit,
+            (own.after !== null || entry.after !== null) &&
+              h(
+                "div",
+                { class: "row" },
+                own.after !== null && button("page-first", "First page", () => view({})),
+                entry.after !== null &&
+                  button("page-next", own.text ? "Search further" : "Next page", () => view({ after: entry.after })),
+              ),
+          ),
+          entry.type === "stream" && groupsOf(entry.redis_name),
+          ttlForm(entry, edit),
+        ]
+      : h("p", { class: "empty" }, "This key holds no value."),
   );
   byId("entry").classList.toggle("locked", Boolean(locked));
   for (const area of byId("entry").querySelectorAll("textarea")) area.readOnly = Boolean(locked);
 }
 
 function searchForm(own, type, view) {
-  const text = h("input", { id: "member-search", type: "search", value: own.text, placeholder: `Search the ${TYPES[type].counts.toLowerCase()}`, "aria-label": "Text to search for", autocomplete: "off", spellcheck: "false" });
+  const text = h("input", {
+    id: "member-search",
+    type: "search",
+    value: own.text,
+    placeholder: `Search the ${TYPES[type].counts.toLowerCase()}`,
+    "aria-label": "Text to search for",
+    autocomplete: "off",
+    spellcheck: "false",
+  });
   const submit = (event) => {
     event.preventDefault();
     view({ text: text.value });
   };
-  const orders = TYPES[type].orders?.map((label, at) => h("button", { type: "button", id: `order-${at}`, "aria-pressed": String(own.reverse === Boolean(at)), on: { click: () => view({ reverse: Boolean(at) }) } }, label));
+  const orders = TYPES[type].orders?.map((label, at) =>
+    h(
+      "button",
+      {
+        type: "button",
+        id: `order-${at}`,
+        "aria-pressed": String(own.reverse === Boolean(at)),
+        on: { click: () => view({ reverse: Boolean(at) }) },
+      },
+      label,
+    ),
+  );
   return h(
-    "form", { class: "row", role: "search", on: { submit } }, h("label", { class: "grow" }, text), h("button", { id: "member-search-go", class: "quiet" }, "Search"),
+    "form",
+    { class: "row", role: "search", on: { submit } },
+    h("label", { class: "grow" }, text),
+    h("button", { id: "member-search-go", class: "quiet" }, "Search"),
     orders && h("div", { class: "segments", role: "group", "aria-label": "Order" }, orders),
   );
 }
@@ -140,8 +191,16 @@ function ttlForm(entry, edit) {
     edit({ action: "expire", ttl: Number(seconds.value) });
   };
   return h(
-    "form", { class: "row part writes", on: { submit } }, h("label", {}, "TTL in seconds", seconds), h("button", { id: "ttl-set", class: "quiet" }, "Set TTL"),
-    entry.ttl_ms !== null && h("button", { type: "button", id: "ttl-remove", class: "quiet", on: { click: () => edit({ action: "expire", ttl: 0 }) } }, "Never expire"),
+    "form",
+    { class: "row part writes", on: { submit } },
+    h("label", {}, "TTL in seconds", seconds),
+    h("button", { id: "ttl-set", class: "quiet" }, "Set TTL"),
+    entry.ttl_ms !== null &&
+      h(
+        "button",
+        { type: "button", id: "ttl-remove", class: "quiet", on: { click: () => edit({ action: "expire", ttl: 0 }) } },
+        "Never expire",
+      ),
   );
 }
 
@@ -149,18 +208,29 @@ export function newEntry(inBucket) {
   closeEntry();
   const bucket = h("input", { id: "new-bucket", value: shown(inBucket), spellcheck: "false" });
   const key = h("input", { id: "new-key", spellcheck: "false", autocomplete: "off" });
-  const type = h("select", { id: "new-type" }, ["string", ...Object.keys(TYPES)].map((name) => h("option", { value: name }, name)));
+  const type = h(
+    "select",
+    { id: "new-type" },
+    ["string", ...Object.keys(TYPES)].map((name) => h("option", { value: name }, name)),
+  );
   const chosenBucket = () => (bucket.value === shown(inBucket) ? inBucket : bucket.value);
   const form = h("div");
   const create = async (edit) => {
     const names = [chosenBucket(), key.value];
     if (!bucket.value || !key.value) return say(byId("entry-result"), "Enter a bucket and a key.", true);
-    if (isTable(names[0])) return say(byId("entry-result"), "This name is for a table. Choose the table, and add an item there.", true);
+    if (isTable(names[0]))
+      return say(byId("entry-result"), "This name is for a table. Choose the table, and add an item there.", true);
     if (!(await post(...names, edit))) return undefined;
     location.hash = linkTo(...names);
     return onEdited(...names, await get(entryPath(...names)));
   };
-  const drawForm = () => show(form, type.value === "string" ? stringForm({ value: "", content_type: "text/plain" }, null, create) : addForm(type.value, create, false));
+  const drawForm = () =>
+    show(
+      form,
+      type.value === "string"
+        ? stringForm({ value: "", content_type: "text/plain" }, null, create)
+        : addForm(type.value, create, false),
+    );
   type.addEventListener("change", drawForm);
   const offerTypes = async () => {
     const { properties, locked } = bucket.value ? await accessTo(chosenBucket()).catch(() => ({})) : {};
@@ -178,7 +248,18 @@ export function newEntry(inBucket) {
   };
   bucket.addEventListener("change", offerTypes);
   drawForm();
-  show(byId("entry"), h("h3", {}, "New key"), h("div", { class: "row" }, h("label", { class: "grow" }, "Bucket", bucket), h("label", { class: "grow" }, "Key", key), h("label", {}, "Type", type)), form);
+  show(
+    byId("entry"),
+    h("h3", {}, "New key"),
+    h(
+      "div",
+      { class: "row" },
+      h("label", { class: "grow" }, "Bucket", bucket),
+      h("label", { class: "grow" }, "Key", key),
+      h("label", {}, "Type", type),
+    ),
+    form,
+  );
   offerTypes();
   (inBucket ? key : bucket).focus();
 }
@@ -189,12 +270,35 @@ async function drawReplicas(own) {
   byId("replicas-card").hidden = !place;
   if (!place) return;
   showPlace("replicas-ring", place);
-  const digests = new Set(place.replicas.filter((replica) => replica.digest || replica.state === "absent").map((replica) => replica.digest));
-  byId("replicas-agreement").textContent = digests.size > 1 ? "The replicas differ. A read or the next repair makes them equal." : "All replicas that answered are equal.";
-  table(byId("replicas"), ["node", "state", "versions"], place.replicas.map((replica) => h(
-    "tr", { data: { state: replica.state } }, h("th", { scope: "row" }, replica.node), h("td", { class: "state" }, replica.state),
-    h("td", { title: `digest ${replica.digest ?? "–"}, clock ${JSON.stringify(replica.clock ?? {})}` }, [...(replica.siblings ?? []), ...(replica.cells ?? [])].map((one) => h(
-      "div", { title: one.dot }, `${one.tombstone ? "tombstone" : one.count ? counted(one.count, "cell") : size(one.value_bytes)} `, h("span", { class: "note" }, clock(one.unix_ms)),
-    ))),
-  )));
+  const digests = new Set(
+    place.replicas.filter((replica) => replica.digest || replica.state === "absent").map((replica) => replica.digest),
+  );
+  byId("replicas-agreement").textContent =
+    digests.size > 1
+      ? "The replicas differ. A read or the next repair makes them equal."
+      : "All replicas that answered are equal.";
+  table(
+    byId("replicas"),
+    ["node", "state", "versions"],
+    place.replicas.map((replica) =>
+      h(
+        "tr",
+        { data: { state: replica.state } },
+        h("th", { scope: "row" }, replica.node),
+        h("td", { class: "state" }, replica.state),
+        h(
+          "td",
+          { title: `digest ${replica.digest ?? "–"}, clock ${JSON.stringify(replica.clock ?? {})}` },
+          [...(replica.siblings ?? []), ...(replica.cells ?? [])].map((one) =>
+            h(
+              "div",
+              { title: one.dot },
+              `${one.tombstone ? "tombstone" : one.count ? counted(one.count, "cell") : size(one.value_bytes)} `,
+              h("span", { class: "note" }, clock(one.unix_ms)),
+            ),
+          ),
+        ),
+      ),
+    ),
+  );
 }

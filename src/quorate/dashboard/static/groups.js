@@ -7,15 +7,71 @@ import { call, fieldsOf } from "./redis.js";
 /** An element that fills itself with the groups of the stream that has this Redis name. */
 export function groupsOf(name) {
   const [groups, consumers] = [h("table", { id: "groups" }), h("table", { id: "consumers" })];
-  const element = h("div", { class: "editor part" }, h("h3", {}, "Consumer groups"), h("div", { class: "scroll tall" }, groups, consumers));
-  const fail = (error) => show(element, h("p", { class: "error" }, `The consumer groups cannot be shown: ${error.message}`));
-  const drawConsumers = async (group) => table(consumers, [`consumer in ${shown(group)}`, "pending", "idle"], (await call("XINFO", "CONSUMERS", name, group)).map(fieldsOf).map((one) => h(
-    "tr", {}, h("th", { scope: "row", class: "clip mono" }, shown(one.name)), h("td", {}, number(one.pending)), h("td", {}, duration(one.idle / 1000)),
-  )), `${shown(group)} has no consumers.`);
-  call("XINFO", "GROUPS", name).then((found) => table(groups, ["group", "lag", "pending", "consumers", "last delivered"], found.map(fieldsOf).map((group, at) => h(
-    "tr", {}, h("th", { scope: "row", class: "clip mono" }, h("button", { type: "button", class: "link", id: `group-${at}`, on: { click: () => drawConsumers(group.name).catch(fail) } }, shown(group.name))),
-    h("td", { class: "state", data: { level: group.lag === 0 ? "good" : "warning" }, title: "Entries that the group has not read" }, group.lag === null ? "unknown" : number(group.lag)),
-    h("td", { title: "Entries that were read, but not acknowledged" }, number(group.pending)), h("td", {}, number(group.consumers)), h("td", { class: "mono" }, group["last-delivered-id"]),
-  )), "This stream has no consumer groups.")).catch(fail);
+  const element = h(
+    "div",
+    { class: "editor part" },
+    h("h3", {}, "Consumer groups"),
+    h("div", { class: "scroll tall" }, groups, consumers),
+  );
+  const fail = (error) =>
+    show(element, h("p", { class: "error" }, `The consumer groups cannot be shown: ${error.message}`));
+  const drawConsumers = async (group) =>
+    table(
+      consumers,
+      [`consumer in ${shown(group)}`, "pending", "idle"],
+      (await call("XINFO", "CONSUMERS", name, group))
+        .map(fieldsOf)
+        .map((one) =>
+          h(
+            "tr",
+            {},
+            h("th", { scope: "row", class: "clip mono" }, shown(one.name)),
+            h("td", {}, number(one.pending)),
+            h("td", {}, duration(one.idle / 1000)),
+          ),
+        ),
+      `${shown(group)} has no consumers.`,
+    );
+  call("XINFO", "GROUPS", name)
+    .then((found) =>
+      table(
+        groups,
+        ["group", "lag", "pending", "consumers", "last delivered"],
+        found.map(fieldsOf).map((group, at) =>
+          h(
+            "tr",
+            {},
+            h(
+              "th",
+              { scope: "row", class: "clip mono" },
+              h(
+                "button",
+                {
+                  type: "button",
+                  class: "link",
+                  id: `group-${at}`,
+                  on: { click: () => drawConsumers(group.name).catch(fail) },
+                },
+                shown(group.name),
+              ),
+            ),
+            h(
+              "td",
+              {
+                class: "state",
+                data: { level: group.lag === 0 ? "good" : "warning" },
+                title: "Entries that the group has not read",
+              },
+              group.lag === null ? "unknown" : number(group.lag),
+            ),
+            h("td", { title: "Entries that were read, but not acknowledged" }, number(group.pending)),
+            h("td", {}, number(group.consumers)),
+            h("td", { class: "mono" }, group["last-delivered-id"]),
+          ),
+        ),
+        "This stream has no consumer groups.",
+      ),
+    )
+    .catch(fail);
   return element;
 }

@@ -20,24 +20,58 @@ export function judge(cluster, transfers, { defaults, buckets }, isLocal) {
   const isTrial = isLocal && new Set(members.map((member) => member.host)).size === 1;
   const warnings = (cluster.warnings ?? []).filter(({ refused }) => refused || !isTrial);
   const findings = [...ofNodes(cluster, down), ...ofCluster({ ...cluster, warnings }, transfers)];
-  if (isTrial) findings.push({ level: "info", text: "This cluster runs on one host.", advice: "That suits development. In production, use three hosts, so that data survives the loss of one." });
+  if (isTrial)
+    findings.push({
+      level: "info",
+      text: "This cluster runs on one host.",
+      advice: "That suits development. In production, use three hosts, so that data survives the loss of one.",
+    });
   const all = [{ bucket: null, properties: defaults }, ...buckets];
   // Replicas are on different hosts where there are enough, so the workers of one host count once.
   const hosts = (some) => new Set(some.map((member) => member.host || member.name)).size;
   const failures = ({ n }) => (hosts(members) >= n ? hosts(down) : down.length);
-  const short = all.filter(({ properties }) => failures(properties) >= Math.min(properties.w, properties.n - Math.max(properties.r, properties.w) + 1));
+  const short = all.filter(
+    ({ properties }) =>
+      failures(properties) >= Math.min(properties.w, properties.n - Math.max(properties.r, properties.w) + 1),
+  );
   const state = `${down.length} of ${counted(members.length, "node")} ${down.length === 1 ? "is" : "are"} down`;
   if (down.length && short.length) {
-    const which = short.map(({ bucket }) => (bucket === null ? "buckets with the defaults" : bucket.base64 ?? bucket)).join(", ");
-    return { level: "error", title: `Data may be out of reach: ${state}`, text: `Requests can fail, or miss recent writes, in: ${which}. Bring the nodes back.`, findings };
+    const which = short
+      .map(({ bucket }) => (bucket === null ? "buckets with the defaults" : (bucket.base64 ?? bucket)))
+      .join(", ");
+    return {
+      level: "error",
+      title: `Data may be out of reach: ${state}`,
+      text: `Requests can fail, or miss recent writes, in: ${which}. Bring the nodes back.`,
+      findings,
+    };
   }
-  if (findings.some((one) => one.level === "error")) return { level: "error", title: "The cluster needs you now", text: "", findings };
-  if (down.length) return { level: "warning", title: `Your data is available, but ${state}`, text: "Reads and writes continue. Some keys have fewer copies than usual until all nodes are back.", findings };
-  if (findings.some((one) => one.level === "warning")) return { level: "warning", title: "All nodes are up, but something needs attention", text: "", findings };
+  if (findings.some((one) => one.level === "error"))
+    return { level: "error", title: "The cluster needs you now", text: "", findings };
+  if (down.length)
+    return {
+      level: "warning",
+      title: `Your data is available, but ${state}`,
+      text: "Reads and writes continue. Some keys have fewer copies than usual until all nodes are back.",
+      findings,
+    };
+  if (findings.some((one) => one.level === "warning"))
+    return { level: "warning", title: "All nodes are up, but something needs attention", text: "", findings };
   const text = `${members.length === 1 ? "The node is" : `All ${members.length} nodes are`} up. By default each key has ${counted(defaults.n, "replica")}, and a write waits for ${defaults.w}.`;
   if (isTrial) return { level: "good", title: "The cluster is healthy", text, findings };
-  if (defaults.n === 1) return { level: "warning", title: "Your data has only one copy", text: `${text} Add nodes, or back up regularly.`, findings };
-  return { level: "good", title: "Your data is safe", text: findings.length ? text : `${text} There is nothing to do.`, findings };
+  if (defaults.n === 1)
+    return {
+      level: "warning",
+      title: "Your data has only one copy",
+      text: `${text} Add nodes, or back up regularly.`,
+      findings,
+    };
+  return {
+    level: "good",
+    title: "Your data is safe",
+    text: findings.length ? text : `${text} There is nothing to do.`,
+    findings,
+  };
 }
 
 function ofNodes(cluster, down) {
@@ -45,19 +79,44 @@ function ofNodes(cluster, down) {
   const add = (level, text, advice = "") => found.push({ level, text, advice });
   const opinions = cluster.members.find((member) => member.name === cluster.seen_by)?.report.peers ?? {};
   const gone = down.filter((member) => member.report.state === "unreachable");
-  if (gone.length) add("warning", `${names(gone)} cannot be reached.`, "Restart the process, or check the network. Other nodes store hints, and deliver them automatically.");
+  if (gone.length)
+    add(
+      "warning",
+      `${names(gone)} cannot be reached.`,
+      "Restart the process, or check the network. Other nodes store hints, and deliver them automatically.",
+    );
   for (const { name, report } of cluster.members) {
     const opinion = opinions[name];
-    if (report.reason && report.state !== "unreachable") add(report.state === "fenced" ? "error" : "warning", `${name} is ${report.state}: ${report.reason}.`, "Read its log.");
-    if (report.state === "up" && opinion && opinion.state !== "up") add("info", `${cluster.seen_by} sees ${name} as ${opinion.state}: ${opinion.reason}.`);
+    if (report.reason && report.state !== "unreachable")
+      add(
+        report.state === "fenced" ? "error" : "warning",
+        `${name} is ${report.state}: ${report.reason}.`,
+        "Read its log.",
+      );
+    if (report.state === "up" && opinion && opinion.state !== "up")
+      add("info", `${cluster.seen_by} sees ${name} as ${opinion.state}: ${opinion.reason}.`);
     if (report.partial_transactions) add("error", `${name}: ${report.partial_transactions}.`);
     if (report.store_damage) add("warning", `${name}: ${report.store_damage}`);
     const failing = (report.tasks ?? []).filter((task) => task.state === "failing");
-    if (failing.length) add("warning", `${name} has failing background tasks: ${names(failing)}.`, "The Cluster page and `quorate tasks` show the errors.");
-    if (report.disk_free_fraction < DISK_LOW) add("warning", `The disk of ${name} has ${Math.round(100 * report.disk_free_fraction)} % free.`, "Free some space, run `quorate compact`, or add a node.");
+    if (failing.length)
+      add(
+        "warning",
+        `${name} has failing background tasks: ${names(failing)}.`,
+        "The Cluster page and `quorate tasks` show the errors.",
+      );
+    if (report.disk_free_fraction < DISK_LOW)
+      add(
+        "warning",
+        `The disk of ${name} has ${Math.round(100 * report.disk_free_fraction)} % free.`,
+        "Free some space, run `quorate compact`, or add a node.",
+      );
     const awaited = report.filling_waits_for?.length ? `It waits for ${report.filling_waits_for.join(", ")}.` : "";
-    if (report.partitions_being_filled) add("info", `${name} is bootstrapping: ${counted(report.partitions_being_filled, "partition")} left.`, awaited);
-    const apart = cluster.members.filter((other) => other.name !== name && other.report.connected_to && report.connected_to?.includes(other.name) === false);
+    if (report.partitions_being_filled)
+      add("info", `${name} is bootstrapping: ${counted(report.partitions_being_filled, "partition")} left.`, awaited);
+    const apart = cluster.members.filter(
+      (other) =>
+        other.name !== name && other.report.connected_to && report.connected_to?.includes(other.name) === false,
+    );
     if (apart.length) add("warning", `${name} is not connected to ${names(apart)}.`, "Check the network between them.");
   }
   return found;
@@ -67,26 +126,41 @@ function ofCluster(cluster, transfers) {
   const found = [];
   const add = (level, text, advice = "") => found.push({ level, text, advice });
   const reports = cluster.members.map((member) => member.report);
-  if (cluster.awaited) add("warning", `${cluster.awaited.members.join(", ")} has been away for long.`, `If it will not come back, ${cluster.awaited.remedy}`);
+  if (cluster.awaited)
+    add(
+      "warning",
+      `${cluster.awaited.members.join(", ")} has been away for long.`,
+      `If it will not come back, ${cluster.awaited.remedy}`,
+    );
   for (const { bucket, text, remedy, refused } of cluster.warnings) {
     const what = refused ? "Reads and writes are refused in" : "Losing one host can lose acknowledged writes of";
     add(refused ? "error" : "warning", `${what} ${bucket ?? "buckets with the defaults"}: ${text}.`, remedy);
   }
   for (const text of transfers.blocked ?? []) add("warning", `The change in progress is blocked: ${text}`);
-  if (transfers.plan) add("info", "A change of members or buckets is in progress.", "The Cluster view shows how far it is.");
+  if (transfers.plan)
+    add("info", "A change of members or buckets is in progress.", "The Cluster view shows how far it is.");
   const hints = sum(reports.flatMap((report) => Object.values(report.hints?.homes ?? {}).map((one) => one.hints)));
   if (hints) add("info", `${counted(hints, "hint")} to deliver.`);
   const awaited = [...new Set(reports.flatMap((report) => report.sweep?.waits_for ?? []))];
-  if (awaited.length) add("info", `Deleted and expired data keeps its space until ${awaited.join(", ")} can be reached.`);
+  if (awaited.length)
+    add("info", `Deleted and expired data keeps its space until ${awaited.join(", ")} can be reached.`);
   for (const { region, behind } of cluster.regions ?? []) {
     for (const [other, lag] of Object.entries(behind)) {
-      if (lag.hints && lag.hints_s >= REGION_LATE_S) add("warning", `${region} is ${duration(lag.hints_s)} behind ${other}.`, "Check the link between the regions.");
+      if (lag.hints && lag.hints_s >= REGION_LATE_S)
+        add("warning", `${region} is ${duration(lag.hints_s)} behind ${other}.`, "Check the link between the regions.");
     }
   }
   const backupAgeS = Date.now() / 1000 - lastBackupS(cluster);
-  if (lastBackupS(cluster) && backupAgeS > BACKUP_LATE_S) add("warning", `The last good backup began ${duration(backupAgeS)} ago.`, "Run `quorate backup`, or check the job that runs it.");
-  if (cluster.secret_rotating) add("info", "The old cluster secret is still valid.", "To finish its change, run `quorate secret rotate`.");
-  if (reports.every((report) => report.feature_level_max > cluster.feature_level)) add("info", "All nodes support a newer feature level.", "To finish the upgrade, run `quorate level raise`.");
+  if (lastBackupS(cluster) && backupAgeS > BACKUP_LATE_S)
+    add(
+      "warning",
+      `The last good backup began ${duration(backupAgeS)} ago.`,
+      "Run `quorate backup`, or check the job that runs it.",
+    );
+  if (cluster.secret_rotating)
+    add("info", "The old cluster secret is still valid.", "To finish its change, run `quorate secret rotate`.");
+  if (reports.every((report) => report.feature_level_max > cluster.feature_level))
+    add("info", "All nodes support a newer feature level.", "To finish the upgrade, run `quorate level raise`.");
   return found;
 }
 
@@ -94,10 +168,18 @@ function draw(summary) {
   if (drawn === JSON.stringify(summary)) return summary;
   drawn = JSON.stringify(summary);
   byId("health").dataset.level = summary.level;
-  for (const [id, text] of [["health-title", summary.title], ["health-text", summary.text]]) {
+  for (const [id, text] of [
+    ["health-title", summary.title],
+    ["health-text", summary.text],
+  ]) {
     if (byId(id).textContent !== text) byId(id).textContent = text; // A screen reader would repeat it.
   }
-  show(byId("health-findings"), summary.findings.map(({ level, text, advice }) => h("li", { class: "state", data: { level } }, prose(text), " ", h("span", { class: "advice" }, prose(advice)))));
+  show(
+    byId("health-findings"),
+    summary.findings.map(({ level, text, advice }) =>
+      h("li", { class: "state", data: { level } }, prose(text), " ", h("span", { class: "advice" }, prose(advice))),
+    ),
+  );
   return summary;
 }
 

@@ -12,16 +12,44 @@ const EVENTS_MAX = 200;
 const RANGES = [5, 15, 60];
 
 const total = (field) => (points) => sum(points.map((point) => point[field]));
-const worst = (field) => (points) => points.reduce((most, point) => (point[field] === null ? most : Math.max(most ?? 0, point[field])), null);
+const worst = (field) => (points) =>
+  points.reduce((most, point) => (point[field] === null ? most : Math.max(most ?? 0, point[field])), null);
 const line = (label, colour, of) => ({ label, colour, of });
 const compact = (value) => value.toLocaleString("en", { notation: "compact", maximumSignificantDigits: 3 });
 const CHARTS = [
-  { title: "Requests per second", format: compact, least: 4, series: [line("gets", "c0", total("gets_per_s")), line("puts", "c2", total("puts_per_s")), line("failed", "bad", total("failures_per_s"))] },
-  { title: "Get latency, slowest node", format: milliseconds, series: [line("p50", "c0", worst("get_p50_ms")), line("p99", "c3", worst("get_p99_ms"))] },
-  { title: "Put latency, slowest node", format: milliseconds, series: [line("p50", "c2", worst("put_p50_ms")), line("p99", "c3", worst("put_p99_ms"))] },
+  {
+    title: "Requests per second",
+    format: compact,
+    least: 4,
+    series: [
+      line("gets", "c0", total("gets_per_s")),
+      line("puts", "c2", total("puts_per_s")),
+      line("failed", "bad", total("failures_per_s")),
+    ],
+  },
+  {
+    title: "Get latency, slowest node",
+    format: milliseconds,
+    series: [line("p50", "c0", worst("get_p50_ms")), line("p99", "c3", worst("get_p99_ms"))],
+  },
+  {
+    title: "Put latency, slowest node",
+    format: milliseconds,
+    series: [line("p50", "c2", worst("put_p50_ms")), line("p99", "c3", worst("put_p99_ms"))],
+  },
   { title: "Hints to deliver", format: compact, least: 4, series: [line("hints", "c1", total("hints"))] },
-  { title: "Processor, busiest node", format: (cores) => `${Number((100 * cores).toFixed(1))} %`, least: 0.1, series: [line("of one core", "c4", worst("cores"))] },
-  { title: "Data and memory, all nodes", format: (bytes) => size(bytes).replace(".0", ""), binary: true, series: [line("data", "c0", total("data_bytes")), line("memory", "c7", total("memory_bytes"))] },
+  {
+    title: "Processor, busiest node",
+    format: (cores) => `${Number((100 * cores).toFixed(1))} %`,
+    least: 0.1,
+    series: [line("of one core", "c4", worst("cores"))],
+  },
+  {
+    title: "Data and memory, all nodes",
+    format: (bytes) => size(bytes).replace(".0", ""),
+    binary: true,
+    series: [line("data", "c0", total("data_bytes")), line("memory", "c7", total("memory_bytes"))],
+  },
 ];
 
 const points = new Map(); // Time → node → point. Those of a node that stops stay.
@@ -33,7 +61,25 @@ let askedMs = -Infinity;
 
 export function setUpHistory() {
   painters = CHARTS.map((chart) => addChart(byId("charts"), chart));
-  show(byId("ranges"), RANGES.map((minutes) => h("button", { type: "button", id: `range-${minutes}`, on: { click: () => { chosenMinutes = minutes; drawCharts(); } } }, minutes < 60 ? `${minutes} min` : "1 hour")));
+  show(
+    byId("ranges"),
+    RANGES.map((minutes) =>
+      h(
+        "button",
+        {
+          type: "button",
+          id: `range-${minutes}`,
+          on: {
+            click: () => {
+              chosenMinutes = minutes;
+              drawCharts();
+            },
+          },
+        },
+        minutes < 60 ? `${minutes} min` : "1 hour",
+      ),
+    ),
+  );
 }
 
 export async function drawHistory(cluster) {
@@ -51,7 +97,8 @@ export async function drawHistory(cluster) {
 function take(found) {
   nowMs = found.unix_ms;
   for (const [node, history] of Object.entries(found.nodes)) {
-    for (const point of history.points) points.set(point.unix_ms, (points.get(point.unix_ms) ?? new Map()).set(node, point));
+    for (const point of history.points)
+      points.set(point.unix_ms, (points.get(point.unix_ms) ?? new Map()).set(node, point));
     for (const event of history.events) events.set(`${node} ${event.unix_ms} ${event.text}`, { ...event, node });
   }
   for (const time of points.keys()) if (time < nowMs - HOUR_MS) points.delete(time);
@@ -76,7 +123,13 @@ function drawCharts() {
   const times = known.filter((time) => time >= fromMs);
   // A young cluster fills the width, unless the user has chosen a range.
   const beginMs = chosenMinutes ? fromMs : Math.min(nowMs - 60000, times[0] ?? nowMs);
-  CHARTS.forEach(({ series }, index) => painters[index](times.map((time) => time / 1000), series.map(({ of }) => times.map((time) => at(time, of))), [beginMs / 1000, nowMs / 1000]));
+  CHARTS.forEach(({ series }, index) => {
+    painters[index](
+      times.map((time) => time / 1000),
+      series.map(({ of }) => times.map((time) => at(time, of))),
+      [beginMs / 1000, nowMs / 1000],
+    );
+  });
   byId("charts").dataset.points = times.length;
 }
 
@@ -84,7 +137,11 @@ function drawTiles({ members }) {
   const last = steps().at(-1);
   show(
     byId("tiles"),
-    fact("Nodes up", `${members.filter((member) => member.report.state === "up").length} of ${members.length}`, "tile-nodes"),
+    fact(
+      "Nodes up",
+      `${members.filter((member) => member.report.state === "up").length} of ${members.length}`,
+      "tile-nodes",
+    ),
     fact("Gets per second", number(at(last, total("gets_per_s")))),
     fact("Puts per second", number(at(last, total("puts_per_s")))),
     fact("Get p99", milliseconds(at(last, worst("get_p99_ms")))),
@@ -97,31 +154,77 @@ function drawTiles({ members }) {
 function drawEvents() {
   const rows = [];
   for (const event of events.values()) {
-    const row = rows.findLast((one) => one.text === event.text && one.unix_ms - event.unix_ms < STEP_MS && !one.nodes.includes(event.node));
+    const row = rows.findLast(
+      (one) => one.text === event.text && one.unix_ms - event.unix_ms < STEP_MS && !one.nodes.includes(event.node),
+    );
     if (row) row.nodes.push(event.node);
     else rows.push({ ...event, nodes: [event.node] });
   }
-  table(byId("events"), ["time", "level", "nodes", "event"], rows.map(({ unix_ms: time, level, nodes, text }) => h(
-    "tr", { data: { level: level === "critical" ? "error" : level } },
-    h("td", { class: "note" }, clock(time)), h("td", { class: "state" }, level),
-    h("th", { scope: "row", title: nodes.sort().join(", ") }, nodes.length > 3 ? counted(nodes.length, "node") : nodes.join(", ")), h("td", { class: "text wide" }, prose(text.replace(/\[Errno \d+\] /, ""))),
-  )), "The nodes have logged nothing.");
+  table(
+    byId("events"),
+    ["time", "level", "nodes", "event"],
+    rows.map(({ unix_ms: time, level, nodes, text }) =>
+      h(
+        "tr",
+        { data: { level: level === "critical" ? "error" : level } },
+        h("td", { class: "note" }, clock(time)),
+        h("td", { class: "state" }, level),
+        h(
+          "th",
+          { scope: "row", title: nodes.sort().join(", ") },
+          nodes.length > 3 ? counted(nodes.length, "node") : nodes.join(", "),
+        ),
+        h("td", { class: "text wide" }, prose(text.replace(/\[Errno \d+\] /, ""))),
+      ),
+    ),
+    "The nodes have logged nothing.",
+  );
 }
 
 function drawBackups(nodes, lastS) {
-  const parts = Object.entries(nodes).filter(([, { backup }]) => backup).map(([node, { backup }]) => ({ node, ...backup }));
+  const parts = Object.entries(nodes)
+    .filter(([, { backup }]) => backup)
+    .map(([node, { backup }]) => ({ node, ...backup }));
   if (!parts.length) {
-    show(byId("backup-note"), prose(`${lastS ? `The last good backup began ${duration(Math.max(0, nowMs / 1000 - lastS))} ago.` : "No backup is recorded."} \`quorate backup\` takes one, and lists earlier ones.`));
+    show(
+      byId("backup-note"),
+      prose(
+        `${lastS ? `The last good backup began ${duration(Math.max(0, nowMs / 1000 - lastS))} ago.` : "No backup is recorded."} \`quorate backup\` takes one, and lists earlier ones.`,
+      ),
+    );
     show(byId("backups"));
     return;
   }
-  const id = parts.map((part) => part.id).sort().at(-1);
+  const id = parts
+    .map((part) => part.id)
+    .sort()
+    .at(-1);
   const begunMs = Date.parse(id.replace(/(....)(..)(..)T(..)(..)(..)/, "$1-$2-$3T$4:$5:$6"));
   const done = parts.filter((part) => part.id === id && part.state === "done").length;
-  show(byId("backup-note"), prose(`\`${id}\` began ${duration(Math.max(0, nowMs - begunMs) / 1000)} ago, and is written on ${counted(done, "node")}.`));
-  table(byId("backups"), ["node", "state", "size", "took"], parts.map((part) => h(
-    "tr", { data: { state: part.state } }, h("th", { scope: "row" }, part.node),
-    h("td", { class: part.reason ? "state text" : "state" }, part.state, part.id !== id && ` (${part.id})`, part.reason && `: ${part.reason}`),
-    h("td", {}, size(part.total_bytes)), h("td", {}, duration(part.seconds)),
-  )));
+  show(
+    byId("backup-note"),
+    prose(
+      `\`${id}\` began ${duration(Math.max(0, nowMs - begunMs) / 1000)} ago, and is written on ${counted(done, "node")}.`,
+    ),
+  );
+  table(
+    byId("backups"),
+    ["node", "state", "size", "took"],
+    parts.map((part) =>
+      h(
+        "tr",
+        { data: { state: part.state } },
+        h("th", { scope: "row" }, part.node),
+        h(
+          "td",
+          { class: part.reason ? "state text" : "state" },
+          part.state,
+          part.id !== id && ` (${part.id})`,
+          part.reason && `: ${part.reason}`,
+        ),
+        h("td", {}, size(part.total_bytes)),
+        h("td", {}, duration(part.seconds)),
+      ),
+    ),
+  );
 }

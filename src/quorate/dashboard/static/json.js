@@ -24,7 +24,8 @@ export function parse(text) {
     if (token !== "{" && token !== "[") return token;
     if (depth > DEPTH_MAX) throw new RangeError("nested too deeply");
     const parts = [];
-    while (tokens.at(-1) !== "}" && tokens.at(-1) !== "]") parts.push(token === "{" ? [tokens.pop(), read(depth + 1)] : read(depth + 1));
+    while (tokens.at(-1) !== "}" && tokens.at(-1) !== "]")
+      parts.push(token === "{" ? [tokens.pop(), read(depth + 1)] : read(depth + 1));
     tokens.pop();
     return token === "{" ? { fields: parts } : { items: parts };
   };
@@ -39,7 +40,9 @@ export function parse(text) {
 export function format(tree, indent = "") {
   if (typeof tree === "string") return tree;
   const inner = `${indent}  `;
-  const lines = tree.items?.map((item) => format(item, inner)) ?? tree.fields.map(([name, value]) => `${name}: ${format(value, inner)}`);
+  const lines =
+    tree.items?.map((item) => format(item, inner)) ??
+    tree.fields.map(([name, value]) => `${name}: ${format(value, inner)}`);
   const [open, close] = tree.items ? "[]" : "{}";
   const isShort = !lines.length || (tree.items?.every((item) => typeof item === "string") && lines.join().length <= 48);
   return isShort ? open + lines.join(", ") + close : `${open}\n${inner}${lines.join(`,\n${inner}`)}\n${indent}${close}`;
@@ -48,9 +51,12 @@ export function format(tree, indent = "") {
 /** A `pre` element with the indented tree, in colours. */
 export function highlighted(tree, props = {}) {
   const parts = format(tree).split(/("(?:[^"\\]+|\\.)*"|[^\s{}[\],:"]+)/);
-  const kind = (part, at) => (parts[at + 1].startsWith(":") ? "json-name" : part.startsWith('"') ? "json-string" : "json-literal");
+  const kind = (part, at) =>
+    parts[at + 1].startsWith(":") ? "json-name" : part.startsWith('"') ? "json-string" : "json-literal";
   const element = h("pre", { class: "json", ...props });
-  parts.forEach((part, at) => element.append(at % 2 ? h("span", { class: kind(part, at) }, part) : part));
+  parts.forEach((part, at) => {
+    element.append(at % 2 ? h("span", { class: kind(part, at) }, part) : part);
+  });
   return element;
 }
 
@@ -77,9 +83,12 @@ export function merge(trees) {
 function union(older, newer) {
   const unmatched = new Map();
   for (const item of older) unmatched.set(format(item), (unmatched.get(format(item)) ?? 0) + 1);
-  return [...older, ...newer.filter((item) => {
-    const count = unmatched.get(format(item)) ?? 0;
-    unmatched.set(format(item), count - 1);
-    return count <= 0;
-  })];
+  return [
+    ...older,
+    ...newer.filter((item) => {
+      const count = unmatched.get(format(item)) ?? 0;
+      unmatched.set(format(item), count - 1);
+      return count <= 0;
+    }),
+  ];
 }

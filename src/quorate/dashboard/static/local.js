@@ -4,7 +4,11 @@ import { get, send } from "./api.js";
 import { byId, h, say, show } from "./dom.js";
 
 const ACTIONS = {
-  running: ["pause", "kill", "cut"], paused: ["resume", "kill"], cut: ["heal", "kill"], ended: ["start"], starting: ["kill"],
+  running: ["pause", "kill", "cut"],
+  paused: ["resume", "kill"],
+  cut: ["heal", "kill"],
+  ended: ["start"],
+  starting: ["kill"],
 };
 const STOPS = ["pause", "kill"];
 let offered = null;
@@ -13,7 +17,10 @@ let drawn = "";
 
 /** Resolves to true if `quorate up` runs this cluster. */
 export async function isLocal() {
-  offered ??= await get("/v1/local").then(({ nodes }) => nodes.length > 0, () => null);
+  offered ??= await get("/v1/local").then(
+    ({ nodes }) => nodes.length > 0,
+    () => null,
+  );
   return Boolean(offered);
 }
 
@@ -28,14 +35,34 @@ function draw(nodes) {
   const now = JSON.stringify(nodes);
   if (now === drawn) return;
   drawn = now;
-  show(byId("local"), nodes.map(({ name, state }) => h(
-    "li", { id: `local-${name}`, data: { state } },
-    h("span", { class: "name" }, name), h("span", { class: "state" }, state),
-    name === own && h("span", { class: "note" }, "serves this page"),
-    (ACTIONS[state] || []).filter((action) => name !== own || !STOPS.includes(action)).map((action) => h(
-      "button", { type: "button", id: `local-${name}-${action}`, class: action === "kill" ? "danger" : "quiet", data: { action }, "aria-label": `${action} ${name}`, on: { click: () => act(name, action) } }, action,
-    )),
-  )));
+  show(
+    byId("local"),
+    nodes.map(({ name, state }) =>
+      h(
+        "li",
+        { id: `local-${name}`, data: { state } },
+        h("span", { class: "name" }, name),
+        h("span", { class: "state" }, state),
+        name === own && h("span", { class: "note" }, "serves this page"),
+        (ACTIONS[state] || [])
+          .filter((action) => name !== own || !STOPS.includes(action))
+          .map((action) =>
+            h(
+              "button",
+              {
+                type: "button",
+                id: `local-${name}-${action}`,
+                class: action === "kill" ? "danger" : "quiet",
+                data: { action },
+                "aria-label": `${action} ${name}`,
+                on: { click: () => act(name, action) },
+              },
+              action,
+            ),
+          ),
+      ),
+    ),
+  );
 }
 
 async function act(name, action) {

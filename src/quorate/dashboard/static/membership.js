@@ -6,7 +6,8 @@ import { regionCell, several } from "./regions.js";
 
 const PATH = "/v1/cluster/";
 const STAGES = {
-  connect: "New members are connecting.", "read old": "Data is being copied to the new replicas.",
+  connect: "New members are connecting.",
+  "read old": "Data is being copied to the new replicas.",
   "read new": "The data is copied, and reads are moving to the new replicas.",
 };
 let confirmed = null;
@@ -42,42 +43,108 @@ async function commit(kind, change, id, result) {
 
 function describe(kind, change, plan) {
   byId("plan-title").textContent = `Plan: ${kind} ${change.node || change.region || ""}`;
-  const facts = plan.partitions_moved === undefined ? [] : [
-    ["partitions that get another owner", `${number(plan.partitions_moved)} (at least ${number(plan.fewest_moves)} must)`],
-    ["copies to make", `${number(plan.copies)}, about ${size(plan.bytes)}`],
-  ];
-  const flows = (plan.flows || []).map((flow) => h("li", {}, `${flow.from} → ${flow.to}: ${number(flow.partitions)} partitions`));
+  const facts =
+    plan.partitions_moved === undefined
+      ? []
+      : [
+          [
+            "partitions that get another owner",
+            `${number(plan.partitions_moved)} (at least ${number(plan.fewest_moves)} must)`,
+          ],
+          ["copies to make", `${number(plan.copies)}, about ${size(plan.bytes)}`],
+        ];
+  const flows = (plan.flows || []).map((flow) =>
+    h("li", {}, `${flow.from} → ${flow.to}: ${number(flow.partitions)} partitions`),
+  );
   show(
     byId("plan-body"),
-    h("dl", { class: "facts" }, facts.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value)))),
-    h("ul", {}, flows), h("ul", {}, (plan.consequences ?? []).map((text) => h("li", {}, text))),
-    h("ul", {}, [...(plan.blocked ?? []), ...plan.warnings].map((warning) => h("li", { class: "error" }, warning))),
+    h(
+      "dl",
+      { class: "facts" },
+      facts.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))),
+    ),
+    h("ul", {}, flows),
+    h(
+      "ul",
+      {},
+      (plan.consequences ?? []).map((text) => h("li", {}, text)),
+    ),
+    h(
+      "ul",
+      {},
+      [...(plan.blocked ?? []), ...plan.warnings].map((warning) => h("li", { class: "error" }, warning)),
+    ),
   );
 }
 
 /** Draw members and candidates, unless nothing has changed: what somebody has typed or focused stays. */
 export function drawMembers({ members, candidates }, partitions, plan, { defaults, buckets }) {
   const n = Math.max(defaults.n, ...buckets.map(({ properties }) => properties.n));
-  const now = JSON.stringify([plan, n, members.map((member) => [member.name, member.state, member.side, member.weight, member.owns, member.reason]), candidates.map((candidate) => candidate.name)]);
+  const now = JSON.stringify([
+    plan,
+    n,
+    members.map((member) => [member.name, member.state, member.side, member.weight, member.owns, member.reason]),
+    candidates.map((candidate) => candidate.name),
+  ]);
   if (now === drawn) return;
   drawn = now;
   const regions = several([...members, ...candidates]);
   const needed = members.some((member) => !canLeave(member, members, n));
-  byId("membership-note").textContent = plan ? "Members can change again when the change in progress has ended." : needed ? `n=${n} needs these nodes and hosts. Add a node before you remove one.` : "";
+  byId("membership-note").textContent = plan
+    ? "Members can change again when the change in progress has ended."
+    : needed
+      ? `n=${n} needs these nodes and hosts. Add a node before you remove one.`
+      : "";
   const columns = ["node", "state", "why", ...(regions ? ["region"] : []), "host", "zone", "weight", "owns", "actions"];
-  table(byId("members"), columns, members.map((member) => h(
-    "tr", { id: `member-${member.name}`, data: { state: member.state } },
-    h("th", { scope: "row" }, member.name),
-    h("td", { class: "state" }, member.side === "stays" ? member.state : `${member.state}, ${member.side}`),
-    h("td", { class: "text" }, member.reason || "–"), regionCell(member, regions), h("td", {}, member.host || "–"), h("td", {}, member.zone || "–"),
-    h("td", {}, member.weight), h("td", {}, `${((100 * member.owns) / partitions).toFixed(1)} %`),
-    h("td", {}, !plan && actions(member, candidates, canLeave(member, members, n))),
-  )));
+  table(
+    byId("members"),
+    columns,
+    members.map((member) =>
+      h(
+        "tr",
+        { id: `member-${member.name}`, data: { state: member.state } },
+        h("th", { scope: "row" }, member.name),
+        h("td", { class: "state" }, member.side === "stays" ? member.state : `${member.state}, ${member.side}`),
+        h("td", { class: "text" }, member.reason || "–"),
+        regionCell(member, regions),
+        h("td", {}, member.host || "–"),
+        h("td", {}, member.zone || "–"),
+        h("td", {}, member.weight),
+        h("td", {}, `${((100 * member.owns) / partitions).toFixed(1)} %`),
+        h("td", {}, !plan && actions(member, candidates, canLeave(member, members, n))),
+      ),
+    ),
+  );
   const waiting = [...new Set(candidates.map((candidate) => candidate.region).filter((region) => region && !plan))];
-  show(byId("candidates"), candidates.length ? [...candidates.map((candidate) => h(
-    "li", {}, h("span", { class: "name" }, candidate.name), `${candidate.region || ""} ${candidate.host || ""} ${candidate.client_address || ""}`,
-    !plan && button("Join …", `join-${candidate.name}`, () => propose("join", { node: candidate.name })),
-  )), ...waiting.map((region) => h("li", {}, button(`Join all in ${region} …`, `join-region-${region}`, () => propose("join", { region }))))] : h("li", { class: "note" }, prose("No node is waiting to join. Start one with `quorate start --name NAME --data DIR --cluster FILE --join HOST:PEERPORT`.")));
+  show(
+    byId("candidates"),
+    candidates.length
+      ? [
+          ...candidates.map((candidate) =>
+            h(
+              "li",
+              {},
+              h("span", { class: "name" }, candidate.name),
+              `${candidate.region || ""} ${candidate.host || ""} ${candidate.client_address || ""}`,
+              !plan && button("Join …", `join-${candidate.name}`, () => propose("join", { node: candidate.name })),
+            ),
+          ),
+          ...waiting.map((region) =>
+            h(
+              "li",
+              {},
+              button(`Join all in ${region} …`, `join-region-${region}`, () => propose("join", { region })),
+            ),
+          ),
+        ]
+      : h(
+          "li",
+          { class: "note" },
+          prose(
+            "No node is waiting to join. Start one with `quorate start --name NAME --data DIR --cluster FILE --join HOST:PEERPORT`.",
+          ),
+        ),
+  );
 }
 
 const button = (text, id, click) => h("button", { type: "button", class: "quiet", id, on: { click } }, text);
@@ -92,14 +159,33 @@ function canLeave(member, members, n) {
 
 function actions(member, candidates, mayLeave) {
   const stopped = member.state === "down" ? { stopped: true } : {};
-  const weight = h("input", { type: "number", min: 1, max: 1000, value: member.weight, id: `weight-of-${member.name}`, "aria-label": `Weight of ${member.name}` });
+  const weight = h("input", {
+    type: "number",
+    min: 1,
+    max: 1000,
+    value: member.weight,
+    id: `weight-of-${member.name}`,
+    "aria-label": `Weight of ${member.name}`,
+  });
   const row = [
     mayLeave && button("Leave …", `leave-${member.name}`, () => propose("leave", { node: member.name, ...stopped })),
-    weight, button("Set weight …", `weigh-${member.name}`, () => propose("weight", { node: member.name, weight: Number(weight.value) })),
+    weight,
+    button("Set weight …", `weigh-${member.name}`, () =>
+      propose("weight", { node: member.name, weight: Number(weight.value) }),
+    ),
   ];
   if (candidates.length) {
-    const by = h("select", { id: `by-${member.name}`, "aria-label": `Replacement for ${member.name}` }, candidates.map((candidate) => h("option", {}, candidate.name)));
-    row.push(by, button("Replace …", `replace-${member.name}`, () => propose("replace", { node: member.name, by: by.value, ...stopped })));
+    const by = h(
+      "select",
+      { id: `by-${member.name}`, "aria-label": `Replacement for ${member.name}` },
+      candidates.map((candidate) => h("option", {}, candidate.name)),
+    );
+    row.push(
+      by,
+      button("Replace …", `replace-${member.name}`, () =>
+        propose("replace", { node: member.name, by: by.value, ...stopped }),
+      ),
+    );
   }
   return h("div", { class: "row" }, row);
 }
@@ -109,16 +195,41 @@ export function drawTransfer(transfers) {
     show(byId("transfer"), h("p", { class: "note" }, "None."));
     return;
   }
-  const who = [["joins", transfers.joining], ["leaves", transfers.leaving]].filter(([, names]) => names?.length).map(([verb, names]) => `${names.join(", ")} ${verb}`);
+  const who = [
+    ["joins", transfers.joining],
+    ["leaves", transfers.leaving],
+  ]
+    .filter(([, names]) => names?.length)
+    .map(([verb, names]) => `${names.join(", ")} ${verb}`);
   show(
     byId("transfer"),
-    h("p", {}, `${who.join("; ") || (transfers.buckets?.length ? "The replicas or quorums of buckets change" : "Weights, hosts or zones change")}. ${STAGES[transfers.stage]}`),
-    h("ul", { class: "bars" }, (transfers.members ?? []).filter((member) => member.partitions).map((member) => {
-      const done = member.partitions - member.partitions_left;
-      const text = `${done} of ${member.partitions} partitions, ${size(member.received_bytes)}, ${duration(member.seconds_left)} left`;
-      return h("li", {}, h("span", {}, member.name), h("progress", { max: member.partitions, value: done, "aria-label": `${member.name}: ${text}` }), h("span", {}, text));
-    })),
-    h("ul", { class: "note" }, [...(transfers.blocked || []), ...(transfers.waiting || [])].map((text) => h("li", {}, text))),
+    h(
+      "p",
+      {},
+      `${who.join("; ") || (transfers.buckets?.length ? "The replicas or quorums of buckets change" : "Weights, hosts or zones change")}. ${STAGES[transfers.stage]}`,
+    ),
+    h(
+      "ul",
+      { class: "bars" },
+      (transfers.members ?? [])
+        .filter((member) => member.partitions)
+        .map((member) => {
+          const done = member.partitions - member.partitions_left;
+          const text = `${done} of ${member.partitions} partitions, ${size(member.received_bytes)}, ${duration(member.seconds_left)} left`;
+          return h(
+            "li",
+            {},
+            h("span", {}, member.name),
+            h("progress", { max: member.partitions, value: done, "aria-label": `${member.name}: ${text}` }),
+            h("span", {}, text),
+          );
+        }),
+    ),
+    h(
+      "ul",
+      { class: "note" },
+      [...(transfers.blocked || []), ...(transfers.waiting || [])].map((text) => h("li", {}, text)),
+    ),
     transfers.stage !== "read new" && button("Abort …", "abort", () => propose("abort", {})),
   );
 }

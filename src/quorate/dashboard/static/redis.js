@@ -19,7 +19,10 @@ export function split(line) {
 }
 
 function unquoted(text) {
-  const bytes = (piece) => (/^\\x../.test(piece) ? [parseInt(piece.slice(2), 16)] : [...bytesOf(piece.startsWith("\\") ? ESCAPES[piece.slice(1)] ?? piece.slice(1) : piece)]);
+  const bytes = (piece) =>
+    /^\\x../.test(piece)
+      ? [parseInt(piece.slice(2), 16)]
+      : [...bytesOf(piece.startsWith("\\") ? (ESCAPES[piece.slice(1)] ?? piece.slice(1)) : piece)];
   return nameOf(Uint8Array.from((text.match(/\\x[0-9a-fA-F]{2}|\\.|[^\\]+/gu) ?? []).flatMap(bytes)));
 }
 
@@ -48,10 +51,18 @@ export async function run(...commands) {
 
 /** The reply to one command. Throws if it is an error. */
 export async function call(...command) {
-  const { replies: [reply], truncated } = await run(command);
+  const {
+    replies: [reply],
+    truncated,
+  } = await run(command);
   if (truncated || reply?.error) throw new Error(reply?.error ?? "The reply is too long to show.");
   return reply;
 }
 
 /** An object from a reply that alternates names and values. Integers become numbers. */
-export const fieldsOf = (reply) => Object.fromEntries(reply.flatMap((name, at) => (at % 2 ? [] : [[name, reply[at + 1]?.integer ? Number(reply[at + 1].integer) : reply[at + 1]]])));
+export const fieldsOf = (reply) =>
+  Object.fromEntries(
+    reply.flatMap((name, at) =>
+      at % 2 ? [] : [[name, reply[at + 1]?.integer ? Number(reply[at + 1].integer) : reply[at + 1]]],
+    ),
+  );

@@ -13,15 +13,27 @@ export const regionCell = (member, shown) => (shown ? [h("td", {}, member.region
 export function drawRegions(regions = []) {
   byId("regions-card").hidden = !regions.length;
   const columns = ["region", "nodes up", ...regions.map(({ region }) => `behind ${region || "–"}`)];
-  table(byId("regions"), columns, regions.map((found) => h(
-    "tr", { id: `region-${found.region}` }, h("th", { scope: "row" }, found.region || "–"), h("td", {}, `${found.up} of ${found.nodes}`),
-    regions.map((other) => h("td", {}, behind(found.behind[other.region]))),
-  )));
+  table(
+    byId("regions"),
+    columns,
+    regions.map((found) =>
+      h(
+        "tr",
+        { id: `region-${found.region}` },
+        h("th", { scope: "row" }, found.region || "–"),
+        h("td", {}, `${found.up} of ${found.nodes}`),
+        regions.map((other) => h("td", {}, behind(found.behind[other.region]))),
+      ),
+    ),
+  );
 }
 
 function behind(found) {
   if (!found) return "–";
-  if (found.hints && found.hints_s >= WAITING_S) return `${duration(found.hints_s)}: ${number(found.hints)} writes wait`;
+  if (found.hints && found.hints_s >= WAITING_S)
+    return `${duration(found.hints_s)}: ${number(found.hints)} writes wait`;
   if (found.delay_ms === null) return "not measured";
-  return found.delay_ms < 1000 ? `${found.delay_ms.toFixed(found.delay_ms < 10 ? 1 : 0)} ms` : `${(found.delay_ms / 1000).toFixed(1)} s`;
+  return found.delay_ms < 1000
+    ? `${found.delay_ms.toFixed(found.delay_ms < 10 ? 1 : 0)} ms`
+    : `${(found.delay_ms / 1000).toFixed(1)} s`;
 }

@@ -19,7 +19,10 @@ export function setUpRing() {
     try {
       const place = await where(byId("locate-bucket").value, byId("locate-key").value);
       showPlace("ring", place);
-      say(byId("ring-note"), `Replicas: ${place.preference_list.join(", ")}. Fallbacks: ${place.fallbacks.join(", ") || "none"}.`);
+      say(
+        byId("ring-note"),
+        `Replicas: ${place.preference_list.join(", ")}. Fallbacks: ${place.fallbacks.join(", ") || "none"}.`,
+      );
     } catch (error) {
       say(byId("ring-note"), error.message, true);
     }
@@ -29,7 +32,10 @@ export function setUpRing() {
 /** Take /v1/cluster/ring and /v1/cluster, and draw again if they have changed. */
 export function followRing(newRing, cluster) {
   [ring, members] = [newRing, cluster.members];
-  const now = JSON.stringify([ring.version, members.map((member) => [member.name, member.report.state, member.tokens])]);
+  const now = JSON.stringify([
+    ring.version,
+    members.map((member) => [member.name, member.report.state, member.tokens]),
+  ]);
   if (now === drawn) return;
   drawn = now;
   for (const [id, place] of places) showPlace(id, place);
@@ -45,12 +51,16 @@ export function showPlace(id, place) {
     from += share;
     return part(member, index, from - share, from, place);
   });
-  const label = place ? `Partition ${place.partition} is on ${place.preference_list.join(", ")}` : `Ring of ${ring.partitions} partitions`;
+  const label = place
+    ? `Partition ${place.partition} is on ${place.preference_list.join(", ")}`
+    : `Ring of ${ring.partitions} partitions`;
   const first = place?.partition ?? 0;
   show(
     byId(id),
     s(
-      "svg", { viewBox: "0 0 340 340", role: "img", "aria-label": label }, parts,
+      "svg",
+      { viewBox: "0 0 340 340", role: "img", "aria-label": label },
+      parts,
       s("text", { x: CENTRE, y: CENTRE - 8, class: "large" }, number(place ? place.partition : ring.partitions)),
       s("text", { x: CENTRE, y: CENTRE + 15, class: "small" }, place ? "its partition" : "partitions"),
     ),
@@ -61,7 +71,9 @@ export function showPlace(id, place) {
 
 function point(turn, radius) {
   const angle = 2 * Math.PI * turn - Math.PI / 2;
-  return [CENTRE + radius * Math.cos(angle), CENTRE + radius * Math.sin(angle)].map((value) => Number(value.toFixed(2)));
+  return [CENTRE + radius * Math.cos(angle), CENTRE + radius * Math.sin(angle)].map((value) =>
+    Number(value.toFixed(2)),
+  );
 }
 
 function part(member, index, from, to, place) {
@@ -72,13 +84,21 @@ function part(member, index, from, to, place) {
   const share = `${Math.round((100 * member.tokens) / ring.partitions)} %`;
   const name = member.name.length > 10 ? `${member.name.slice(0, 4)}…${member.name.slice(-5)}` : member.name;
   return s(
-    "g", { class: `hue${index % HUES}${state === "up" ? "" : " absent"}${place && !rank ? " aside" : ""}`, data: { node: member.name, rank } },
+    "g",
+    {
+      class: `hue${index % HUES}${state === "up" ? "" : " absent"}${place && !rank ? " aside" : ""}`,
+      data: { node: member.name, rank },
+    },
     s("title", {}, `${member.name}: ${state}, owns ${share}${member.region ? ` in ${member.region}` : ""}`),
     to > from && s("path", { class: "arc", d: arc(from, to) }),
-    (members.length <= LABELS_MAX || rank > 0) && [s("text", { x, y: y - 7 }, name), s("text", { x, y: y + 8, class: "small" }, state === "up" ? share : "down")],
+    (members.length <= LABELS_MAX || rank > 0) && [
+      s("text", { x, y: y - 7 }, name),
+      s("text", { x, y: y + 8, class: "small" }, state === "up" ? share : "down"),
+    ],
     rank > 0 && [
       s("line", { class: "spoke", x1: hubX, y1: hubY, x2: point(middle, INNER)[0], y2: point(middle, INNER)[1] }),
-      s("circle", { class: "rank", cx: rankX, cy: rankY, r: 11 }), s("text", { x: rankX, y: rankY }, rank),
+      s("circle", { class: "rank", cx: rankX, cy: rankY, r: 11 }),
+      s("text", { x: rankX, y: rankY }, rank),
     ],
   );
 }
@@ -91,9 +111,17 @@ function arc(from, to) {
 }
 
 function strip(owners, first, marked) {
-  return h("ol", { class: "strip" }, Array.from({ length: Math.min(STRIP, owners.length) }, (_, step) => {
-    const partition = (first + step) % owners.length;
-    const index = members.findIndex((member) => member.number === owners[partition]);
-    return h("li", { class: `hue${index % HUES}`, title: `partition ${partition}`, "aria-current": marked && !step && "true" }, members[index]?.name);
-  }));
+  return h(
+    "ol",
+    { class: "strip" },
+    Array.from({ length: Math.min(STRIP, owners.length) }, (_, step) => {
+      const partition = (first + step) % owners.length;
+      const index = members.findIndex((member) => member.number === owners[partition]);
+      return h(
+        "li",
+        { class: `hue${index % HUES}`, title: `partition ${partition}`, "aria-current": marked && !step && "true" },
+        members[index]?.name,
+      );
+    }),
+  );
 }

@@ -6,7 +6,14 @@ import { byId, h, number, show, table } from "./dom.js";
 
 const EVERY_MS = 10000;
 const SHOWN_MS = [0, 1, 10, 100];
-const COLUMNS = ["r", "w", ...SHOWN_MS.map((ms) => (ms ? `${ms} ms after` : "immediately")), "99.9 % within", "gets wait", "puts wait"];
+const COLUMNS = [
+  "r",
+  "w",
+  ...SHOWN_MS.map((ms) => (ms ? `${ms} ms after` : "immediately")),
+  "99.9 % within",
+  "gets wait",
+  "puts wait",
+];
 const SURE = "Every read sees every acknowledged write (r + w > n), unless a fallback replaces a replica.";
 let due = 0;
 let asking = false;
@@ -38,7 +45,12 @@ function draw(found) {
     : `Of other r and w: ${found.reason}.`;
   byId("staleness-note").hidden = !found.ready && !certain;
   byId("staleness-scroll").hidden = !found.ready;
-  if (found.ready) table(byId("staleness"), COLUMNS, found.configurations.map((cell) => row(found, cell)));
+  if (found.ready)
+    table(
+      byId("staleness"),
+      COLUMNS,
+      found.configurations.map((cell) => row(found, cell)),
+    );
   else show(byId("staleness"));
 }
 
@@ -48,15 +60,25 @@ function summary(found, cell) {
 }
 
 function row(found, cell) {
-  const fresh = cell.certain ? [h("td", { colspan: SHOWN_MS.length + 1 }, "certain")] : [...SHOWN_MS.map((ms) => h("td", {}, shareAt(found, cell, ms))), h("td", {}, `${cell.fresh_within_ms.p999.toPrecision(3)} ms`)];
+  const fresh = cell.certain
+    ? [h("td", { colspan: SHOWN_MS.length + 1 }, "certain")]
+    : [
+        ...SHOWN_MS.map((ms) => h("td", {}, shareAt(found, cell, ms))),
+        h("td", {}, `${cell.fresh_within_ms.p999.toPrecision(3)} ms`),
+      ];
   return h(
-    "tr", { id: `staleness-${cell.r}-${cell.w}`, data: { current: cell.current, certain: cell.certain } },
-    h("th", { scope: "row" }, cell.current ? `${cell.r} (now)` : cell.r), h("td", {}, cell.w),
-    fresh, h("td", {}, waits(cell.read_wait_ms)), h("td", {}, waits(cell.write_wait_ms)),
+    "tr",
+    { id: `staleness-${cell.r}-${cell.w}`, data: { current: cell.current, certain: cell.certain } },
+    h("th", { scope: "row" }, cell.current ? `${cell.r} (now)` : cell.r),
+    h("td", {}, cell.w),
+    fresh,
+    h("td", {}, waits(cell.read_wait_ms)),
+    h("td", {}, waits(cell.write_wait_ms)),
   );
 }
 
-const waits = (found) => (found ? [found.p50, found.p99, found.p999].map((ms) => ms.toPrecision(2)).join(" / ") : "not measured");
+const waits = (found) =>
+  found ? [found.p50, found.p99, found.p999].map((ms) => ms.toPrecision(2)).join(" / ") : "not measured";
 
 function shareAt(found, cell, ms) {
   const share = cell.fresh[found.times_ms.indexOf(ms)];

@@ -5,7 +5,8 @@ import { byId, duration, h, table } from "./dom.js";
 const LEVELS = { failing: "error", stopped: "warning", running: "good", scheduled: "good" };
 
 /** Errors come first, then progress. Running and scheduled rank alike, or rows would jump at every refresh. */
-const rank = (task) => (task.state === "failing" ? 0 : task.errors ? 1 : task.progress ? 2 : task.state === "idle" ? 4 : 3);
+const rank = (task) =>
+  task.state === "failing" ? 0 : task.errors ? 1 : task.progress ? 2 : task.state === "idle" ? 4 : 3;
 
 export function drawTasks(members) {
   const alike = new Map();
@@ -18,11 +19,21 @@ export function drawTasks(members) {
     }
   }
   const rows = [...alike.values()].sort((one, other) => rank(one) - rank(other) || one.name.localeCompare(other.name));
-  table(byId("tasks"), ["task", "nodes", "state", "progress", "last error"], rows.map((row) => h(
-    "tr", {}, h("th", { scope: "row" }, row.name), h("td", { class: "text" }, row.nodes.join(", ")),
-    h("td", { class: "state", data: { level: LEVELS[row.state] ?? "" } }, row.state),
-    h("td", { class: "text" }, row.progress || "–"), h("td", { class: "text" }, row.error || "–"),
-  )));
+  table(
+    byId("tasks"),
+    ["task", "nodes", "state", "progress", "last error"],
+    rows.map((row) =>
+      h(
+        "tr",
+        {},
+        h("th", { scope: "row" }, row.name),
+        h("td", { class: "text" }, row.nodes.join(", ")),
+        h("td", { class: "state", data: { level: LEVELS[row.state] ?? "" } }, row.state),
+        h("td", { class: "text" }, row.progress || "–"),
+        h("td", { class: "text" }, row.error || "–"),
+      ),
+    ),
+  );
   const missing = members.filter(({ report }) => !report.tasks);
   const why = (report) => (report.version ? `Quorate ${report.version} does not report tasks` : report.reason);
   byId("tasks-note").textContent = missing.map(({ name, report }) => `${name} is not shown: ${why(report)}.`).join(" ");
