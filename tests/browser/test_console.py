@@ -353,6 +353,7 @@ def test_an_item_among_many_is_found_by_its_key_and_edited(page: Page, node: Clu
     page.until(lambda: name in page.texts("#data-tables a"), "the table is listed, without a count of its keys")
     assert page.texts("#items thead th") == ["customer", "number", "address", "state", "tags", "total"]
     assert "by_state" in page.text("table-indexes")
+    page.until(lambda: page.text("table-count") == ("200" if count == 200 else "at least 10,000"), "items are counted")
     assert "dynamodb" not in page.text("data-buckets")
     ActionChains(page.driver).send_keys("/", key["customer"], Keys.ENTER).perform()
     page.until(lambda: page.texts("#items tbody th") == [key["customer"]] * 4, "the customer's orders are found")
@@ -388,6 +389,7 @@ def test_items_are_created_queried_and_deleted_and_a_stale_edit_is_refused(page:
     page.fill("attribute-value-0", "new")
     page.fill("attribute-value-1", "7")
     write_item(page, "item-save")
+    page.until(lambda: page.text("table-count") == "4", "the new item is counted")
     run("UPDATE few SET state = 'lost' WHERE customer = 'new' AND number = 7", "has run")
     run("SELECT nothing FROM", "wasn't well formed")
     run("SELECT * FROM few.by_state WHERE state = 'lost'", "1 item")
@@ -401,6 +403,8 @@ def test_items_are_created_queried_and_deleted_and_a_stale_edit_is_refused(page:
     page.click("confirm-yes")
     page.until(lambda: page.text("items-note") == "Deleted.", "the item is deleted")
     assert table.scan()["Count"] == 3
+    page.show("buckets")
+    page.until(lambda: page.texts("[data-table=few]") == ["3"], "the list of buckets counts the items")
     page.check_conduct((*BUSY, "status of 400"))
 
 
@@ -449,6 +453,7 @@ def test_one_key_among_many_is_found_with_the_keyboard(page: Page, client: Any, 
     key = f"user{number:06}"
     page.open("data/users")
     page.until_listed(lambda: len(page.all("#keys a")) >= 50, "the first page is listed")
+    assert (listed := page.texts("#keys a")) == sorted(listed)
     ActionChains(page.driver).send_keys("/", key, Keys.ENTER).perform()
     page.until_listed(lambda: page.texts("#keys a") == [key], "it is the only key found")
     ActionChains(page.driver).send_keys(Keys.TAB, Keys.TAB, Keys.ENTER).perform()

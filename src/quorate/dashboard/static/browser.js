@@ -19,6 +19,8 @@ let bucket; // May be `ALL`.
 let chosen = []; // The bucket and key that are shown.
 let search = { text: "", entries: [], cursor: null };
 
+const { compare } = new Intl.Collator("en", { numeric: true });
+const byName = (one, other) => compare(shown(one.redis_name), shown(other.redis_name));
 const isPattern = (text) => /[*?[]/.test(text);
 
 export function setUpBrowser() {
@@ -162,14 +164,11 @@ async function continueSearch(own) {
       own.entries.push(...page.entries.filter((entry) => !isTable(entry.bucket) && entry.bucket !== TABLES_BUCKET));
       own.cursor = page.cursor;
     }
-    if (own.cursor === null)
-      own.entries.sort((one, other) =>
-        shown(one.redis_name).localeCompare(shown(other.redis_name), "en", { numeric: true }),
-      );
     own.error = "";
   } catch (error) {
     own.error = error.message;
   }
+  own.entries.sort(byName); // Pages arrive in the order of partitions.
   own.running = false;
   if (own === search) drawKeys();
 }
@@ -193,7 +192,10 @@ function drawKeys() {
   byId("keys-more").hidden = cursor === null || Boolean(running);
   say(
     byId("keys-note"),
-    error || (running ? "" : `${counted(entries.length, "key")}${cursor === null ? "" : " so far"}`),
+    error ||
+      (running
+        ? ""
+        : `${counted(entries.length, "key")}${cursor === null ? "" : " so far. More may lie between them."}`),
     Boolean(error),
   );
 }
@@ -220,6 +222,7 @@ function onEdited(editedBucket, editedKey, entry) {
   const rows =
     entry.type === "none" ? [] : [{ ...entry, bucket: editedBucket, key: editedKey, siblings: entry.siblings.length }];
   if (at !== null) search.entries.splice(Math.max(0, at), at < 0 ? 0 : 1, ...rows);
+  search.entries.sort(byName);
   drawKeys();
   if (at === null || at < 0 || !rows.length) loadBuckets();
 }

@@ -2,7 +2,8 @@
 
 import { get, segment, send } from "./api.js";
 import { badge, byId, confirmed, duration, h, number, say, show, size, table } from "./dom.js";
-import { escaped, isTable, kindOf, linkTo, shown, TABLES_BUCKET } from "./names.js";
+import { itemCountOf } from "./item-count.js";
+import { escaped, isTable, kindOf, linkTo, shown, TABLE_PREFIX, TABLES_BUCKET } from "./names.js";
 
 const FIELDS = {
   n: ["Replicas (n)", "number"],
@@ -16,6 +17,7 @@ const FIELDS = {
 };
 const FURTHER = { regions: ["Regions", "text"] }; // Shown where it is set.
 const PAGES_MAX = 50;
+const TABLES_COUNTED_MAX = 20;
 let loaded = null;
 
 /** The properties as a person sets them. */
@@ -58,6 +60,9 @@ export async function drawBuckets() {
     .join(", ");
   byId("bucket-defaults").textContent =
     `${page.cursor ? "More buckets exist: `quorate bucket list` shows all. " : ""}Sizes are estimates for one copy${page.incomplete ? ", and some replicas did not answer" : ""}. New buckets have ${defaults}.`;
+  for (const cell of [...byId("bucket-list").querySelectorAll("[data-table]")].slice(0, TABLES_COUNTED_MAX)) {
+    if (cell.isConnected) cell.textContent = await itemCountOf(cell.dataset.table);
+  }
 }
 
 function row(one) {
@@ -69,7 +74,7 @@ function row(one) {
     {},
     h("th", { scope: "row", class: "text" }, h("a", { href: linkTo(bucket) }, shown(bucket))),
     h("td", {}, badge(`kind ${kindOf(one)}`, kindOf(one))),
-    h("td", {}, isTable(bucket) ? "–" : number(keys)),
+    isTable(bucket) ? h("td", { data: { table: bucket.slice(TABLE_PREFIX.length) } }, "–") : h("td", {}, number(keys)),
     h("td", {}, size(bytes)),
     h("td", {}, `${n} / ${r} / ${w}`),
     h("td", {}, ttl ? duration(ttl) : "–"),

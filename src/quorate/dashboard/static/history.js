@@ -146,7 +146,7 @@ function drawTiles({ members }) {
     fact("Puts per second", number(at(last, total("puts_per_s")))),
     fact("Get p99", milliseconds(at(last, worst("get_p99_ms")))),
     fact("Put p99", milliseconds(at(last, worst("put_p99_ms")))),
-    fact("Data files, all copies", size(sum(members.map((member) => member.report.data_bytes ?? 0)))),
+    fact("Data, all copies", size(sum(members.map((member) => member.report.data_bytes ?? 0)))),
   );
 }
 

@@ -3,6 +3,7 @@
 import { accessTo, dynamodb } from "./api.js";
 import { byId, counted, fact, h, say, show, table } from "./dom.js";
 import { editItem, plain } from "./item.js";
+import { itemCountOf } from "./item-count.js";
 import { shown, TABLE_PREFIX } from "./names.js";
 
 const PAGE_ITEMS = 50;
@@ -12,8 +13,10 @@ const ROWS_MAX = 2000;
 const COLUMNS_MAX = 30;
 const PREVIEW_LETTERS = 200;
 const TYPES = { S: "string", N: "number", B: "binary" };
+const itemCount = h("span");
 let current = null; // The table's description.
 let opened = null; // The name of the table. Replies for another one are dropped.
+let latestCount = null; // Replies for earlier counts are dropped.
 let result = null; // {request, items, token, isRead, isOwn}
 
 const quoted = (name) => `"${name.replaceAll('"', '""')}"`;
@@ -62,6 +65,7 @@ export async function openTable(name) {
   byId("table-title").textContent = name;
   for (const id of ["table-facts", "table-indexes", "query-keys", "items"]) show(byId(id));
   byId("items-more").hidden = true;
+  itemCount.textContent = "…";
   try {
     const [{ Table }, { TimeToLiveDescription }] = await Promise.all(
       ["DescribeTable", "DescribeTimeToLive"].map((operation) => dynamodb(operation, { TableName: name })),
@@ -86,8 +90,9 @@ function drawSchema(ttl) {
     fact("Sort key", described(current, "RANGE")),
     fact("TTL attribute", shown(ttl ?? "none")),
     fact("Stream", current.StreamSpecification?.StreamViewType ?? "off"),
-    current.ItemCount > 0 && fact("Items, counted every 6 h", counted(current.ItemCount, "item")),
+    fact("Items", itemCount, "table-count"),
   );
+  drawCount();
   if (indexes.length) {
     table(
       byId("table-indexes"),
@@ -118,6 +123,13 @@ function drawSchema(ttl) {
   );
   byId("query-index").parentElement.hidden = !indexes.length;
   drawQueryFields();
+}
+
+async function drawCount() {
+  const own = { name: opened };
+  latestCount = own;
+  const text = await itemCountOf(own.name);
+  if (own === latestCount && own.name === opened) itemCount.textContent = text;
 }
 
 function drawQueryFields() {
@@ -186,6 +198,7 @@ async function load(own) {
   }
   own.running = false;
   if (own === result) drawItems();
+  if (!own.isRead) drawCount();
 }
 
 function drawItems() {
@@ -236,5 +249,6 @@ function onEdited(key, item) {
   );
   if (result.isOwn) result.items.splice(Math.max(0, at), at < 0 ? 0 : 1, ...(item ? [item] : []));
   drawItems();
+  if (at < 0 || !item) drawCount();
   say(byId("items-note"), item ? "Saved." : "Deleted.");
 }
