@@ -237,8 +237,8 @@ class NodeProcess:
         transport = self._make_transport(rng)
         node = self._make_node(engine, transport, rng)
         if self.supervised:
-            name = self._standing.identity.name
-            self._supervision = Supervision(name, self._events.emit, self._scheduler, transport.cut_off)
+            name, emit = self._standing.identity.name, self._events.emit
+            self._supervision = Supervision(name, emit, self._scheduler, transport.cut_off, transport.cut_from)
         self._check_store(node)
         self._follow_level(node, transport)
         node.on_refused = lambda reason: self._on_refused(node, reason)

@@ -106,6 +106,7 @@ class TcpTransport:
         self._all_released: asyncio.Event | None = None
         self._running = False
         self._is_cut_off = False
+        self._cut_from: Sequence[int] = ()
         self._end_told = False
         self._displaced_since_ms = inf
         self.set_members(members)
@@ -174,6 +175,13 @@ class TcpTransport:
         if cut:
             for connection in list(self._open):
                 connection.end(None)
+
+    def cut_from(self, members: Sequence[int]) -> None:
+        """Simulate a network partition that separates this node from exactly these members."""
+        self._cut_from = members
+        for member in members:
+            if member in self._ready:
+                self._ready[member].end(None)
 
     def send(self, member: int, message: PeerMessage) -> bool:
         connection = self._ready.get(member)
@@ -313,7 +321,7 @@ class TcpTransport:
         if not self._roster.admits(peer):
             connection.end(PeerError(f"{peer.name} is no member any more"))
             return
-        if self._is_crossed(connection, number):
+        if number in self._cut_from or self._is_crossed(connection, number):
             connection.end(None)
             return
         refused = self._handler.on_greeting(number, connection.incarnation, connection.greeting)
@@ -405,7 +413,7 @@ class TcpTransport:
     async def _connect(self, member: Member, host: str, port: int) -> None:
         if member.number in self._ready:
             return
-        if self._is_cut_off:
+        if self._is_cut_off or member.number in self._cut_from:
             raise ConnectionError("this node is cut off")
         await connect(self._tls, partial(self._connection, Role.DIALER, member), host, port)
 

@@ -7,7 +7,7 @@ its peer connections arrive the same way. The number of pending requests and the
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -31,6 +31,8 @@ class SupervisorLine(msgspec.Struct, frozen=True):
     answer: LocalNodes | None = None
     refusal: LocalRefusal | None = None
     do: str = ""
+    members: tuple[int, ...] = ()
+    """For the order `partition`: the members on the other side. Empty if the partition has ended."""
 
 
 @dataclass
@@ -38,13 +40,14 @@ class Supervision:
     """Implements `LocalControl` for the node `name`.
 
     `emit` sends an event to the supervisor. `cut_off(True)` cuts the node's peer connections, and `cut_off(False)`
-    restores them.
+    restores them. `cut_from` cuts only the connections to the given members.
     """
 
     name: str
     emit: Callable[..., None]
     scheduler: Scheduler
     cut_off: Callable[[bool], None]
+    cut_from: Callable[[Sequence[int]], None] = lambda members: None
     _asked: int = 0
     _waiting: dict[int, tuple[Reply, Cancellable]] = field(default_factory=dict)
 
@@ -67,6 +70,8 @@ class Supervision:
         if said.do in ("cut", "heal"):
             log.warning("cut off from all peers" if said.do == "cut" else "no longer cut off")
             self.cut_off(said.do == "cut")
+        if said.do == "partition":
+            self.cut_from(said.members)
         answer = said.answer or said.refusal
         if answer is not None and said.id in self._waiting:
             reply, timer = self._waiting.pop(said.id)
