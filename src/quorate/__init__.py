@@ -1,7 +1,7 @@
 """Quorate: an always-writable, Dynamo-style key-value store.
 
-``quorate.connect`` opens a synchronous client, ``quorate.aio.connect`` an asynchronous one.
-ARCHITECTURE.md has the reading path through the layers.
+``quorate.connect`` opens a synchronous client, ``quorate.aio.connect`` an asynchronous one. ``quorate.local`` starts a
+cluster on this machine. ARCHITECTURE.md has the reading path through the layers.
 
 The public names are looked up when they are first used, so that a node, which imports the same package, never loads
 the client.
@@ -23,11 +23,13 @@ if TYPE_CHECKING:
         Overloaded,
         QuorateError,
         SiblingsError,
+        StartupError,
         Unavailable,
         WrongType,
     )
-    from quorate.client.synchronous import Bucket, Client, Transaction, connect
+    from quorate.client.synchronous import Bucket, Client, Transaction, TypedBucket, connect
     from quorate.client.values import Codec, Got, Sibling
+    from quorate.local_cluster import LocalCluster, local
 
 __version__ = "0.12.0"
 
@@ -39,21 +41,26 @@ __all__ = [
     "ConditionNotMet",
     "Forbidden",
     "Got",
+    "LocalCluster",
     "LockNotHeld",
     "OutcomeUnknown",
     "Overloaded",
     "QuorateError",
     "Sibling",
     "SiblingsError",
+    "StartupError",
     "Transaction",
+    "TypedBucket",
     "Unavailable",
     "WrongType",
     "aio",
     "connect",
+    "local",
 ]
 
-_MODULE_OF = dict.fromkeys(("Bucket", "Client", "Transaction", "connect"), "quorate.client.synchronous")
+_MODULE_OF = dict.fromkeys(("Bucket", "Client", "Transaction", "TypedBucket", "connect"), "quorate.client.synchronous")
 _MODULE_OF |= dict.fromkeys(("Codec", "Got", "Sibling"), "quorate.client.values")
+_MODULE_OF |= dict.fromkeys(("LocalCluster", "local"), "quorate.local_cluster")
 
 
 def __getattr__(name: str) -> Any:

@@ -14,6 +14,8 @@ import msgspec
 LocalAction = Literal["pause", "resume", "kill", "start", "cut", "heal"]
 LocalState = Literal["starting", "running", "paused", "cut", "ended"]
 ACTIONS: tuple[str, ...] = get_args(LocalAction)
+ORDER_TIMEOUT_S = 60
+"""How long the nodes of `quorate.local()` may take to carry out an `Order`."""
 
 MAY_FOLLOW: dict[str, tuple[str, ...]] = {
     "starting": ("kill",),
@@ -54,3 +56,31 @@ class LocalControl(Protocol):
 
     def act(self, node: str, action: LocalAction, reply: Callable[[LocalNodes | LocalRefusal], None]) -> None:
         """Apply `action` to a node, and reply with the new states of all nodes."""
+
+
+class Order(msgspec.Struct, frozen=True):
+    """A request of `quorate.local()` to its supervisor. The first is `start`, and only that has the later fields."""
+
+    id: int
+    do: Literal["start", "kill", "restart", "partition", "heal", "reset"]
+    names: tuple[str, ...] = ()
+    parent: int = 0
+    """The id of the process that the cluster must not outlive."""
+    nodes: int | None = None
+    as_redis: bool = False
+    data: str = ""
+
+
+class LocalAddresses(msgspec.Struct, frozen=True):
+    client: str
+    http: str
+
+
+class Reply(msgspec.Struct, frozen=True):
+    """The supervisor's reply to the order `id`: the cluster's nodes, or an error."""
+
+    id: int
+    nodes: dict[str, LocalAddresses] = {}
+    password: str = ""
+    error: str = ""
+    error_type: str = ""

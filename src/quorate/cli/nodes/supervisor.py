@@ -27,6 +27,7 @@ import click
 import msgspec
 
 from quorate.cli.exit_codes import ERROR, OK
+from quorate.cli.nodes.forked_node import ForkedNode
 from quorate.interface.local_control import ACTIONS, MAY_FOLLOW, LocalNode, LocalNodes, LocalRefusal, LocalState
 from quorate.server.directory.data_directory import read_retirement
 from quorate.server.runtime.output import STDERR, STDOUT, LineWriter
@@ -51,7 +52,7 @@ class NodeSpec(msgspec.Struct, frozen=True):
 
 
 class Child:
-    def __init__(self, spec: NodeSpec, process: asyncio.subprocess.Process, prefix: str) -> None:
+    def __init__(self, spec: NodeSpec, process: asyncio.subprocess.Process | ForkedNode, prefix: str) -> None:
         self.spec = spec
         self.process = process
         self.prefix = prefix
@@ -148,9 +149,13 @@ class Supervisor:
         return [child for child in living if not child.ready]
 
     async def _start(self, spec: NodeSpec) -> None:
-        process = await asyncio.create_subprocess_exec(
-            *spec.command,
-            *(["--supervised"] if self.controlled else []),
+        process = await self._spawn([*spec.command, *(["--supervised"] if self.controlled else [])])
+        child = self._children[spec.name] = Child(spec, process, self._prefix(spec))
+        self._group.create_task(self._follow(child))
+
+    async def _spawn(self, command: list[str]) -> asyncio.subprocess.Process | ForkedNode:
+        return await asyncio.create_subprocess_exec(
+            *command,
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
@@ -158,8 +163,6 @@ class Supervisor:
             process_group=0,
             env=self.environment,
         )
-        child = self._children[spec.name] = Child(spec, process, self._prefix(spec))
-        self._group.create_task(self._follow(child))
 
     def _prefix(self, spec: NodeSpec) -> str:
         if self.log_format == "json":
@@ -362,7 +365,7 @@ class Control:
         if name is not None or action is not None:
             result = await self._act(str(name), str(action))
         what = "refusal" if isinstance(result, LocalRefusal) else "answer"
-        _tell(asker, {"id": question.get("id"), what: result})
+        tell(asker, {"id": question.get("id"), what: result})
 
     def nodes(self) -> LocalNodes:
         return LocalNodes([LocalNode(name, state_of(child)) for name, child in self.children.items()])
@@ -394,7 +397,7 @@ class Control:
             case "start":
                 await self.start(name)
             case "cut" | "heal":
-                _tell(child, {"do": action})
+                tell(child, {"do": action})
                 child.cut = action == "cut"
         return self.nodes()
 
@@ -409,7 +412,8 @@ def state_of(child: Child) -> LocalState:
     return "cut" if child.cut else "running"
 
 
-def _tell(child: Child, document: dict[str, Any]) -> None:
+def tell(child: Child, document: dict[str, Any]) -> None:
+    """Send an order or a reply to the node (`server.runtime.supervision`)."""
     stdin = child.process.stdin
     if stdin is not None and not child.ended.is_set() and not stdin.is_closing():
         stdin.write(msgspec.json.encode(document) + b"\n")

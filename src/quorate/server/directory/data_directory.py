@@ -24,6 +24,7 @@ import errno
 import fcntl
 import logging
 import os
+import shutil
 import stat
 import time
 import uuid
@@ -33,8 +34,9 @@ from typing import Final
 
 import msgspec
 
-from quorate._platform import sync_file
+from quorate._platform import remove_memory_file, sync_file
 from quorate.adapters.storage.atomic_files import sync_directory
+from quorate.adapters.storage.high_water_mark import high_water_mark_file
 from quorate.adapters.storage.shutdown_marker import refuse_newer_marker
 from quorate.base.errors import NewerFormat, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, FIRST_LEVEL
@@ -86,6 +88,12 @@ class Retirement(msgspec.Struct, frozen=True):
 def new_id() -> str:
     """A fresh UUID for a cluster or a node."""
     return uuid.uuid4().hex
+
+
+def erase_node(path: Path) -> None:
+    """Remove the directory of a node that has ended, and its store's high-water mark."""
+    remove_memory_file(high_water_mark_file(path / "store"))
+    shutil.rmtree(path, ignore_errors=True)
 
 
 _MADE = b"made this directory\n"

@@ -1,0 +1,280 @@
+"""The process behind `quorate.local()`: a supervisor that takes its orders from the program that started it.
+
+Its stdin is a socket. It answers each `Order` with a `Reply`, once the nodes have reached the new state. When the
+socket or the program ends, it stops the nodes and removes their temporary data.
+
+A reset replaces the nodes with new ones, which have the same addresses and empty directories. Forks make that fast.
+Rejected: deleting the data in running nodes, which would have to know every kind of state that a client can leave.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import random
+import shutil
+import signal
+import socket
+import sys
+import tempfile
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import CallerError, QuorateError, StartupError, Unavailable
+from quorate.cli.nodes.forked_node import ForkedNode, prepare_forks
+from quorate.cli.nodes.local_cluster import NODES_MAX, PEER_OFFSET, LocalCluster, plan_cluster
+from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, describe_exit, state_of, tell
+from quorate.interface.local_control import ORDER_TIMEOUT_S, LocalAddresses, Order, Reply
+from quorate.net.address import split_address
+from quorate.server.addresses import LOOPBACK
+from quorate.server.cluster.cluster_file import mark_served, read_cluster_file, write_cluster_file
+from quorate.server.cluster.identity import HTTP_OFFSET
+from quorate.server.directory.data_directory import close_to_others, erase_node, keep_private
+
+BASE_PORTS: Final = range(31_100, 32_500)
+"""Below the ports that kernels give to outgoing connections, which could take those of a killed node."""
+_PARENT_CHECK_S: Final = 0.5
+_POLL_S: Final = 0.02
+
+
+class AttachedCluster(Supervisor):
+    """Runs the nodes of `plan`. Unlike `quorate up`, it continues when no node is left."""
+
+    def __init__(self, plan: LocalCluster, is_temporary: bool) -> None:
+        super().__init__(plan.specs(), "node", os.environ, lambda _: None, as_events=False, controlled=True)
+        self._plan = plan
+        self._is_temporary = is_temporary
+        self._members = {member.name: member for member in plan.cluster.ring.members}
+        self._cut_off: frozenset[str] = frozenset()
+        """The nodes on one side of the partition, if there is one."""
+
+    async def serve(self, channel: socket.socket, first: Order) -> None:
+        """Carry out orders until the channel or the parent ends, or a signal arrives."""
+        ended = asyncio.Event()
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            asyncio.get_running_loop().add_signal_handler(number, ended.set)
+        async with asyncio.TaskGroup() as self._group:
+            obeying = self._group.create_task(self._obey(channel, first))
+            obeying.add_done_callback(lambda _: ended.set())
+            # A fork of the parent can keep the channel open after the parent's end.
+            while not ended.is_set() and os.getppid() == first.parent:
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(ended.wait(), _PARENT_CHECK_S)
+            obeying.cancel()
+            self._stop_requests = 1
+            await (self._kill_nodes(self._children) if self._is_temporary else self._stop())
+
+    async def _obey(self, channel: socket.socket, order: Order) -> None:
+        reader, writer = await asyncio.open_connection(sock=channel)
+        with closing(writer), suppress(ConnectionError):
+            while True:
+                writer.write(msgspec.json.encode(await self._answer(order)) + b"\n")
+                if not (line := await reader.readline()):
+                    return
+                order = msgspec.json.decode(line, type=Order)
+
+    async def _answer(self, order: Order) -> Reply:
+        try:
+            async with asyncio.timeout(ORDER_TIMEOUT_S):
+                await self._carry_out(order)
+                await self._settle()
+        except TimeoutError:
+            states = ", ".join(f"{name} is {state_of(child)}" for name, child in self._children.items())
+            return _refusal(order, Unavailable(f"{order.do} did not finish within {ORDER_TIMEOUT_S} s: {states}"))
+        except QuorateError as error:
+            return _refusal(order, error)
+        nodes = {name: LocalAddresses(one.client_address, one.http_address) for name, one in self._members.items()}
+        return Reply(order.id, nodes, self._plan.cluster.password)
+
+    async def _carry_out(self, order: Order) -> None:
+        names = dict.fromkeys(order.names or self._members)
+        match order.do:
+            case "start":
+                await self._start_nodes(spec.name for spec in self.nodes_to_start())
+                await self._until(self._is_connected)
+                mark_served(self._plan.cluster_path)
+            case "kill":
+                await self._kill_nodes(names)
+            case "restart":
+                await self._kill_nodes(names)
+                await self._start_nodes(names)
+            case "partition" | "heal":
+                self._cut_off = frozenset(order.names)
+                for child in self._living():
+                    self._send_partition(child)
+            case "reset":
+                await self._reset()
+
+    async def _reset(self) -> None:
+        if not self._is_temporary:
+            raise CallerError(f"reset would erase {self._plan.path}. Leave out `data` to get a temporary cluster")
+        await self._kill_nodes(self._members)
+        self._cut_off = frozenset()
+        erase_nodes(self._plan)
+        write_cluster_file(self._plan.cluster_path, self._plan.cluster)
+        await self._carry_out(Order(0, "start"))
+
+    async def _kill_nodes(self, names: Iterable[str]) -> None:
+        children = [self._children[name] for name in names if name in self._children]
+        for child in children:
+            child.killed = True
+            child.process.kill()
+        for child in children:
+            await child.ended.wait()
+
+    async def _start_nodes(self, names: Iterable[str]) -> None:
+        wanted = list(names)
+        for spec in self.specs:
+            if spec.name in wanted:
+                await self._start(spec)
+        children = [self._children[name] for name in wanted]
+        await self._until(lambda: all(child.ready or child.ended.is_set() for child in children))
+        for child in children:
+            if child.ended.is_set():
+                raise StartupError(f"{child.spec.name} did not start ({describe_exit(child.process.returncode or 0)})")
+
+    async def _start(self, spec: NodeSpec) -> None:
+        await super()._start(spec)
+        self._send_partition(self._children[spec.name])
+
+    async def _spawn(self, command: list[str]) -> ForkedNode:
+        return await ForkedNode.start(command[command.index("start") :])
+
+    def _report_end(self, child: Child, code: int) -> None:
+        if not child.killed:
+            self._say(f"{child.spec.name} ended ({describe_exit(code)}).", "yellow")
+
+    def _send_partition(self, child: Child) -> None:
+        others = [member.number for name, member in self._members.items() if self._are_apart(name, child.spec.name)]
+        tell(child, {"do": "partition", "members": others})
+        if child.cut:  # The dashboard has cut this node off.
+            child.cut = False
+            tell(child, {"do": "heal"})
+
+    def _are_apart(self, one: str, other: str) -> bool:
+        return (one in self._cut_off) != (other in self._cut_off)
+
+    def _running(self) -> dict[str, Child]:
+        return {name: child for name, child in self._children.items() if state_of(child) == "running"}
+
+    def _is_connected(self) -> bool:
+        """True if each running node is connected to exactly the running nodes on its side of the partition."""
+        running = self._running()
+        return all(
+            child.peers & self._members.keys()
+            == {other for other in running if other != name and not self._are_apart(name, other)}
+            for name, child in running.items()
+        )
+
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        while not condition():
+            await self._changed.wait()
+            self._changed.clear()
+
+    async def _settle(self) -> None:
+        """Wait for the connections. If no fault is left, also wait until all nodes have the writes that they missed."""
+        await self._until(self._is_connected)
+        while not self._cut_off and len(self._running()) == len(self._members) and not await self._has_caught_up():  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_S)
+
+    async def _has_caught_up(self) -> bool:
+        addresses = [member.http_address for member in self._members.values()]
+        try:
+            for address in addresses:
+                if (await _http_get(address, "/readyz"))[0] != 200:
+                    return False
+            if len(addresses) == 1:
+                return True
+            status, body = await _http_get(addresses[0], "/v1/cluster/hints")
+        except (OSError, ValueError):
+            return False
+        if status == 401:  # A cluster with a password does not show its hints.
+            return True
+        report = json.loads(body)
+        return status == 200 and not report["hints"] and None not in report["nodes"].values()
+
+
+async def _http_get(address: str, path: str) -> tuple[int, bytes]:
+    """Return the status and the body. Raises `OSError`, `ValueError`."""
+    reader, writer = await asyncio.open_connection(*split_address(address))
+    with closing(writer):
+        writer.write(f"GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n".encode())
+        head, _, body = (await reader.read()).partition(b"\r\n\r\n")
+    return int(head.partition(b" ")[2][:3]), body
+
+
+def erase_nodes(plan: LocalCluster) -> None:
+    for member in plan.cluster.ring.members:
+        erase_node(plan.data_path(member))
+
+
+def _refusal(order: Order, error: QuorateError) -> Reply:
+    return Reply(order.id, error=str(error), error_type=type(error).__name__)
+
+
+def _reserve(ports: Iterable[int], held: ExitStack) -> bool:
+    """Keep other local clusters away from these TCP ports, also while a node is down. The UDP port with the same number
+    serves as a lock, which ends with this process. Returns False if another cluster holds one."""
+    with ExitStack() as locks, suppress(OSError):
+        for port in ports:
+            locks.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind((LOOPBACK, port))
+        held.push(locks.pop_all())
+        return True
+    return False
+
+
+def _create(path: Path, nodes: int, as_redis: bool, held: ExitStack) -> LocalCluster:
+    if not 1 <= nodes <= NODES_MAX:
+        raise CallerError(f"nodes must be between 1 and {NODES_MAX}, not {nodes}")
+    for base in random.sample(BASE_PORTS, len(BASE_PORTS)):
+        ports = [base + offset + number for offset in (0, HTTP_OFFSET, PEER_OFFSET) for number in range(1, nodes + 1)]
+        with ExitStack() as locks, suppress(OSError):
+            if _reserve(ports, locks):
+                for port in ports:
+                    socket.create_server((LOOPBACK, port)).close()
+                held.push(locks.pop_all())
+                return plan_cluster(path, nodes, base, as_redis=as_redis)
+    raise StartupError(f"no ports near {BASE_PORTS.start} are free on {LOOPBACK}. Close other local clusters")
+
+
+def _open(order: Order, held: ExitStack) -> LocalCluster:
+    """Create the cluster that `order` describes, or resume the one in its folder. `held` releases it."""
+    path = Path(order.data or tempfile.mkdtemp(prefix="quorate-local-"))
+    if not order.data:
+        held.callback(shutil.rmtree, path, ignore_errors=True)
+    known = read_cluster_file(path / "cluster.json")
+    if known is None:
+        return _create(path, 1 if order.nodes is None else order.nodes, order.as_redis, held)
+    members = known.ring.members
+    if order.nodes not in (None, len(members)) or (order.as_redis and not known.as_redis):
+        has = f"nodes={len(members)}, as_redis={bool(known.as_redis)}"
+        raise CallerError(f"the cluster in {path} was created with {has}. Pass the same values, or another folder")
+    addresses = [address for one in members for address in (one.client_address, one.http_address, one.peer_address)]
+    if not _reserve([split_address(address)[1] for address in addresses], held):
+        raise StartupError(f"the cluster in {path} is already running, or another has its ports. Close that one first")
+    return plan_cluster(path)
+
+
+def main(first: Order) -> None:
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # Also remove temporary data if the start is interrupted.
+    keep_private()
+    with socket.socket(fileno=os.dup(0)) as channel, ExitStack() as held:
+        try:
+            plan = _open(first, held)
+            close_to_others(plan.path)
+        except QuorateError as error:
+            channel.sendall(msgspec.json.encode(_refusal(first, error)) + b"\n")
+            return
+        if not first.data:
+            held.callback(erase_nodes, plan)
+        prepare_forks()
+        asyncio.run(AttachedCluster(plan, is_temporary=not first.data).serve(channel, first))
+
+
+if __name__ == "__main__":
+    main(msgspec.json.decode(sys.argv[1], type=Order))

@@ -1,0 +1,101 @@
+"""Starts a node as a fork of this process, which saves the time that a new interpreter needs for its imports.
+
+The parent must have no threads. Where forking is unsafe, as on macOS, a new interpreter starts instead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import os
+import signal
+import socket
+import sys
+from collections.abc import Sequence
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final
+
+from quorate._platform import start_method
+
+if TYPE_CHECKING:
+    from multiprocessing.process import BaseProcess
+
+_NODE_MODULES: Final = (
+    "quorate.cli.main",
+    "quorate.cli.nodes.start",
+    "quorate.server.process",
+    "quorate.server.directory.healing",
+    "importlib.resources.readers",
+    "encodings.idna",
+)
+"""The modules that a node imports while it starts."""
+_DESCRIPTORS_MAX: Final = 4_096
+"""More descriptors than the supervisor of the largest local cluster has."""
+
+Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+def prepare_forks() -> None:
+    """Import what each node would otherwise import for itself."""
+    if start_method() == "fork":
+        gc.disable()  # Imports leave little garbage, and looking for it is slow.
+        for name in _NODE_MODULES:
+            import_module(name)
+        gc.freeze()
+        gc.enable()
+
+
+class ForkedNode:
+    """A node's process, with the parts of `asyncio.subprocess.Process` that the supervisor uses."""
+
+    def __init__(self, process: BaseProcess, streams: Sequence[Streams]) -> None:
+        self._process = process
+        self._streams = streams
+        self.stdin, self.stdout, self.stderr = streams[0][1], streams[1][0], streams[2][0]
+
+    @classmethod
+    async def start(cls, arguments: list[str]) -> ForkedNode:
+        """Run `quorate` with these arguments."""
+        import multiprocessing  # noqa: PLC0415 - slow to import, and `quorate up` does without it
+
+        ours, theirs = zip(*(socket.socketpair() for _ in range(3)), strict=True)
+        context: Any = multiprocessing.get_context(start_method())
+        process = context.Process(target=_run, args=(arguments, theirs), daemon=True)
+        process.start()
+        for end in theirs:
+            end.close()
+        return cls(process, [await asyncio.open_connection(sock=end) for end in ours])
+
+    @property
+    def returncode(self) -> int | None:
+        return self._process.exitcode
+
+    def send_signal(self, number: int) -> None:
+        if self._process.pid is not None and self.returncode is None:
+            os.kill(self._process.pid, number)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
+
+    async def wait(self) -> int:
+        """Wait for the exit code of a process that is ending."""
+        while (code := self.returncode) is None:  # noqa: ASYNC110 - a thread that waits would make forks unsafe
+            await asyncio.sleep(0.001)
+        for _, writer in self._streams:
+            writer.close()
+        return code
+
+
+def _run(arguments: list[str], standard_streams: Sequence[socket.socket]) -> None:
+    """Run in the child: give up the parent's signal handlers and descriptors, and become the node."""
+    # Inherited objects must never be collected: they would close descriptors whose numbers the node has reused.
+    gc.freeze()
+    signal.set_wakeup_fd(-1)
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.SIG_DFL)
+    for descriptor, stream in enumerate(standard_streams):
+        os.dup2(stream.fileno(), descriptor)
+        stream.close()
+    os.closerange(len(standard_streams), _DESCRIPTORS_MAX)
+    sys.stdin = os.fdopen(0)  # multiprocessing has replaced it with the null device.
+    import_module("quorate.cli.main").main(arguments)
