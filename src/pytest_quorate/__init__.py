@@ -1,0 +1,91 @@
+"""The pytest plugin: the fixtures `quorate_cluster` and `quorate_db` give each test an empty store.
+
+pytest loads this module in every run, so it is a package of its own, and imports Quorate only when a test needs it.
+Each process, such as a worker of xdist, keeps one cluster for each set of options, and resets it between tests.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+if TYPE_CHECKING:
+    from quorate import Client, LocalCluster
+
+_CLUSTER = pytest.StashKey["LocalCluster"]()
+_LOG_LINES = 30
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "quorate(nodes=1, as_redis=False): the options of the fixture quorate_cluster")
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+    """Show the end of the nodes' log with a failed test."""
+    report = (yield).get_result()
+    if report.failed and (cluster := item.stash.get(_CLUSTER, None)) is not None and not cluster.closed:
+        report.sections.append(("Quorate's log", "\n".join(cluster.log().splitlines()[-_LOG_LINES:])))
+
+
+@pytest.fixture(scope="session")
+def _quorate_clusters() -> Iterator[dict[tuple[int, bool], LocalCluster]]:
+    clusters: dict[tuple[int, bool], LocalCluster] = {}
+    yield clusters
+    for cluster in clusters.values():
+        cluster.close()
+
+
+@pytest.fixture
+def quorate_options() -> dict[str, Any]:
+    """The default options of `quorate_cluster`. Override this fixture to change them, for example in conftest.py."""
+    return {}
+
+
+@pytest.fixture
+def quorate_cluster(
+    request: pytest.FixtureRequest,
+    quorate_options: dict[str, Any],
+    _quorate_clusters: dict[tuple[int, bool], LocalCluster],
+) -> Iterator[LocalCluster]:
+    """An empty local cluster. Choose its kind with `@pytest.mark.quorate(nodes=3, as_redis=True)`.
+
+    During the test, QUORATE_NODE names the cluster, so `quorate.connect()` and the command line find it.
+    """
+    import quorate  # noqa: PLC0415 - see the module's docstring
+
+    nodes, as_redis = kind = _kind(request.node, quorate_options)
+    cluster = _quorate_clusters.get(kind)
+    if cluster is not None:
+        try:
+            cluster.reset()
+        except quorate.QuorateError:  # An earlier test has closed or broken it.
+            cluster.close()
+    if cluster is None or cluster.closed:
+        cluster = _quorate_clusters[kind] = quorate.local(nodes, as_redis=as_redis)
+    request.node.stash[_CLUSTER] = cluster
+    with pytest.MonkeyPatch.context() as patch:
+        for setting in ("USER", "PASSWORD", "TLS", "CA", "CERTIFICATE"):  # These belong to another cluster.
+            patch.delenv(f"QUORATE_{setting}", raising=False)
+        patch.setenv("QUORATE_NODE", cluster.address)
+        yield cluster
+    cluster.close_clients()
+
+
+@pytest.fixture
+def quorate_db(quorate_cluster: LocalCluster) -> Client:
+    """A client of `quorate_cluster`."""
+    return quorate_cluster.client
+
+
+def _kind(test: pytest.Item, defaults: dict[str, Any]) -> tuple[int, bool]:
+    """Return `nodes` and `as_redis`. A marker overrides the defaults, and those of the test's class and module."""
+    options = {"nodes": 1, "as_redis": False} | defaults
+    markers = list(test.iter_markers("quorate"))
+    for marker in reversed(markers):
+        options |= marker.kwargs
+    if options.keys() != {"nodes", "as_redis"} or any(marker.args for marker in markers):
+        pytest.fail("quorate_cluster takes only the keyword options nodes and as_redis", pytrace=False)
+    return options["nodes"], options["as_redis"]
