@@ -420,7 +420,9 @@ class FakeStore:
     def count_keys(self, request: Any, reply: Callable[[int | None], None]) -> None:
         reply(None)
 
-    def flush_buckets(self, buckets: Sequence[bytes], reply: Callable[[Any], None]) -> None:
+    def flush_buckets(
+        self, buckets: Sequence[bytes], reply: Callable[[Any], None], spared: Sequence[bytes] = ()
+    ) -> None:
         self.delete_buckets(buckets, reply)
 
     def bucket_epoch(self, bucket: bytes) -> int:

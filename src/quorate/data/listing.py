@@ -5,10 +5,8 @@ They list the keys page by page, check the user's rights for each page, and stop
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -17,16 +15,8 @@ from quorate.base.limits import COMMAND_BYTES_MAX, LIST_PAGE_KEYS_MAX
 from quorate.data.fan_out import for_each
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.session import Failed, Session
-from quorate.data.tables import protection
 from quorate.data.types import generic
-from quorate.values.requests import PutRequest
 
-Drop = Callable[[list[bytes]], Awaitable[bool]]
-"""Deletes whole buckets. Returns False, without deleting any, if that is not possible now."""
-
-DROPPED_KEYS_MIN: Final = 1_000
-"""A flush deletes a bucket as a whole when it has found this many keys in it."""
-_COUNTED_BUCKETS_MAX: Final = 10_000
 _JOINED_PAGES_MAX: Final = 20
 _NAME_BYTES: Final = 8
 """The bytes that each name adds to a reply, beyond its own length."""
@@ -58,7 +48,7 @@ async def _page(
     return found, ""
 
 
-class _Pages:
+class Pages:
     """Iterates over the matching names, a page at a time. A page may be empty."""
 
     def __init__(self, session: Session, pattern: KeyPattern, to_write: bool = False) -> None:
@@ -70,7 +60,7 @@ class _Pages:
     def restart(self) -> None:
         self._cursor = None
 
-    def __aiter__(self) -> _Pages:
+    def __aiter__(self) -> Pages:
         return self
 
     async def __anext__(self) -> list[bytes]:
@@ -110,7 +100,7 @@ async def scan(
 async def names(session: Session, pattern: KeyPattern) -> list[bytes]:
     found: list[bytes] = []
     total_bytes = 0
-    async for page in _Pages(session, pattern):
+    async for page in Pages(session, pattern):
         found += page
         size = sum(map(len, page)) + _NAME_BYTES * len(page)
         total_bytes += size
@@ -123,7 +113,7 @@ async def names(session: Session, pattern: KeyPattern) -> list[bytes]:
 async def count(session: Session, pattern: KeyPattern, enough: float = inf) -> int:
     """Count the matching keys, but stop once there are more than `enough`."""
     total = 0
-    async for page in _Pages(session, pattern):
+    async for page in Pages(session, pattern):
         total += len(page)
         if total > enough:
             break
@@ -132,56 +122,7 @@ async def count(session: Session, pattern: KeyPattern, enough: float = inf) -> i
 
 async def random_name(session: Session, pattern: KeyPattern) -> bytes | None:
     """Return a random name from the first page that is not empty."""
-    async for page in _Pages(session, pattern):
+    async for page in Pages(session, pattern):
         if page:
             return page[int(session.database.random() * len(page))]
     return None
-
-
-class Flushed(NamedTuple):
-    keys: int
-    """The number of keys that were deleted one by one."""
-    buckets: list[bytes]
-    """The buckets that were deleted as a whole."""
-
-
-def _is_writable(session: Session, bucket: bytes) -> bool:
-    return session.account.writes(bucket) and session.store.bucket_properties(bucket).read_only is not True
-
-
-async def delete_all(session: Session, pattern: KeyPattern, drop: Drop | None, named: Iterable[bytes] = ()) -> Flushed:
-    """Delete all keys of a database, or of all databases, that the user may write. Read-only buckets are spared.
-
-    A large bucket is deleted as a whole. A small one is deleted key by key, because deleting a bucket changes the ring,
-    which needs all members.
-
-    `named` lists the buckets with properties of their own. If one holds a protected table, nothing is deleted.
-    """
-    reached = [bucket for bucket in named if pattern.lists(bucket) and _is_writable(session, bucket)]
-    await protection.check_deletion(session, reached)
-    deleted, dropped = 0, list[bytes]()
-    seen: Counter[bytes] = Counter()
-    pages = _Pages(session, pattern, to_write=True)
-    async for page in pages:
-        keys = [key for key in map(split_name, page) if _is_writable(session, key[0]) and key[0] not in dropped]
-        whole = pattern.is_everything and session.account.everything
-        seen.update([ALL_BUCKETS if whole else bucket for bucket, _ in keys])
-        large = [ALL_BUCKETS] if whole else list(dict.fromkeys([bucket for bucket, _ in keys]))
-        large = [bucket for bucket in large if seen[bucket] >= DROPPED_KEYS_MIN]
-        if large and drop is not None:
-            if await drop(large):
-                dropped += large
-                session.has_written, session.progress = True, f"{len(dropped)} buckets deleted, then"
-                if whole:
-                    break
-                pages.restart()  # The cursor became invalid when its bucket was deleted.
-                continue
-            drop = None
-        if len(seen) > _COUNTED_BUCKETS_MAX:
-            seen = Counter(dict(seen.most_common(_COUNTED_BUCKETS_MAX // 2)))
-        if not deleted and not dropped:
-            session.progress = ""  # If a delete fails, `for_each` then reports how many succeeded.
-        await for_each(session, keys, lambda key: generic.delete_patiently(session, PutRequest(*key, delete=True)))
-        deleted += len(keys)
-        session.progress = f"at least {deleted} keys deleted, then"
-    return Flushed(deleted, dropped)

@@ -308,10 +308,13 @@ class ClusterAdmin(Protocol):
     def count_keys(self, request: CountRequest, reply: Callable[[int | None], None]) -> None:
         """Count the live keys exactly. Replies with None if the caller must list the keys to count them."""
 
-    def flush_buckets(self, buckets: Sequence[bytes], reply: Callable[[Admin | Failure], None]) -> None:
-        """Delete all keys of these buckets, for FLUSHDB and FLUSHALL. Unlike `delete_buckets`, it needs all members to
-        be reachable, and keeps staged or previous contents (`change_bucket_epoch`). A failure means that nothing was
-        deleted, unless its kind is `unknown`."""
+    def flush_buckets(
+        self, buckets: Sequence[bytes], reply: Callable[[Admin | Failure], None], spared: Sequence[bytes] = ()
+    ) -> None:
+        """Delete all keys of these buckets at one instant, for FLUSHDB and FLUSHALL. `spared` are the exceptions to
+        `ALL_BUCKETS`. Unlike `delete_buckets`, it keeps staged or previous contents (`change_bucket_epoch`), and for an
+        always-writable bucket it needs all members. A failure means that nothing was deleted, unless it is `unknown`.
+        """
 
     def bucket_epoch(self, bucket: bytes) -> int:
         """The id of the bucket's current epoch, under which its keys are stored."""

@@ -12,6 +12,7 @@ from quorate.base.failure import Failure
 from quorate.data.database import Database
 from quorate.data.session import Options, Session
 from quorate.data.types import generic, strings
+from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.metadata.users import Account, User
 from quorate.values.requests import PutRequest
 from tests.unit.fake_store import FakeClock, FakeScheduler, FakeStore
@@ -47,7 +48,8 @@ def test_whichever_request_fails_the_reply_is_true(
     commands: list[tuple[Any, ...]], at_leader: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for healthy in count():
-        clients = Clients(3)
+        # A flush sends requests for single keys only in always-writable buckets.
+        clients = Clients(3, BucketProperties()) if commands[0][0].startswith("FLUSH") else Clients(3)
         clients.cluster.nodes[1].transactions().read_speculatively = lambda key: None  # A guess cannot fail.
         client, node, requests = clients.client(), clients.cluster.nodes[1], count()
         client.together(*SETUP)

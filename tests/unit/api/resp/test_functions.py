@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import pytest
-
 from quorate.api.resp.scripting import sandbox
-from quorate.data import listing
 from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.cluster_client import server_of
 from tests.unit.isolated_sessions import Client, Clients
@@ -45,9 +42,7 @@ def test_libraries_survive_a_restart_whatever_the_default_bucket_is():
     assert answer(clients.client(), "FCALL", "shop", 0, "back") == b"back"
 
 
-@pytest.mark.parametrize("drops_buckets", [False, True])
-def test_libraries_are_not_among_the_keys(drops_buckets, monkeypatch):
-    monkeypatch.setattr(listing, "DROPPED_KEYS_MIN", 1 if drops_buckets else 1_000)
+def test_libraries_are_not_among_the_keys():
     client = Clients().client()
     answer(client, "FUNCTION", "LOAD", library("return redis.call('INCR', keys[1])"))
     assert client.together(("MULTI",), ("FCALL", "shop", 1, "n"), ("INCR", "n"), ("EXEC",))[-1] == [1, 2]

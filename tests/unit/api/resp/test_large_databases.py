@@ -9,7 +9,7 @@ import pytest
 
 from quorate.api.resp.commands import all_keys
 from quorate.base.failure import Failure
-from quorate.data import listing
+from quorate.data import flush, listing
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.reports.bucket_sizes import CountRequest
 from quorate.node.admin.reports import key_count
@@ -23,7 +23,7 @@ ALWAYS_WRITABLE = BucketProperties()
 @pytest.fixture(autouse=True)
 def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listing, "LIST_PAGE_KEYS_MAX", 10)
-    monkeypatch.setattr(listing, "DROPPED_KEYS_MIN", 10)
+    monkeypatch.setattr(flush, "DROPPED_KEYS_MIN", 10)
     monkeypatch.setattr(all_keys, "LISTED_KEYS_MAX", 10)
     monkeypatch.setattr(key_count, "CHUNK_RECORDS", 2)
     monkeypatch.setattr(key_count, "PAGE_MS", 0)
@@ -44,8 +44,8 @@ def ask(client: Client, *command: str) -> object:
 
 
 @pytest.mark.extended
-def test_a_flush_drops_only_large_buckets_of_its_user_and_database() -> None:
-    clients = Clients(3)
+def test_a_flush_drops_only_large_always_writable_buckets_of_its_user_and_database() -> None:
+    clients = Clients(3, ALWAYS_WRITABLE)
     admin, store = filled(clients), clients.servers[1].store
     clients.servers[2].logins.renew({"shop": user(write=("carts", "sm*"), read=("stock",))})
     shop = clients.client(2)
@@ -55,12 +55,13 @@ def test_a_flush_drops_only_large_buckets_of_its_user_and_database() -> None:
     assert ask(admin, "DBSIZE") == ask(shop, "DBSIZE") == LARGE
     assert [store.bucket_epoch(name) > 0 for name in (b"carts", b"small", b"stock")] == [True, False, False]
     assert ask(admin, "FLUSHDB") == b"OK" and ask(admin, "DBSIZE") == 0
-    assert admin.together(("SET", "carts:1", 2, "NX"), ("SELECT", 1)) == [b"OK", b"OK"]
+    assert admin.together(("GET", "carts:1"), ("SELECT", 1)) == [None, b"OK"]
     assert ask(admin, "DBSIZE") == LARGE
 
 
-def test_flushall_drops_all_buckets_in_one_step() -> None:
-    clients = Clients(3)
+@pytest.mark.parametrize("defaults", [(), (ALWAYS_WRITABLE,)], ids=["conflicts=none", "always writable"])
+def test_flushall_drops_all_buckets_in_one_step(defaults) -> None:
+    clients = Clients(3, *defaults)
     client, store = filled(clients), clients.servers[1].store
     version = store.ring().version
     assert ask(client, "FLUSHALL") == b"OK"
@@ -143,7 +144,7 @@ def test_a_flush_is_refused_while_a_restore_holds_writes() -> None:
 
 
 def test_a_flush_waits_for_overload_to_pass(monkeypatch: pytest.MonkeyPatch) -> None:
-    clients = Clients(1)
+    clients = Clients(3, ALWAYS_WRITABLE)
     client, node = clients.client(), clients.cluster.nodes[1]
     client.together(*[("SET", f"small:{number}", 1) for number in range(9)])  # Few enough to be deleted one by one.
     put, refusals = node.put, [Failure("overloaded", "too many requests in flight", [], 100)] * 25

@@ -26,10 +26,9 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import slot_of_name
 from quorate.base.limits import SLOTS
 from quorate.data import listing
-from quorate.data.failures import Failed
+from quorate.data.flush import Flush
 from quorate.data.key_patterns import KeyPattern
 from quorate.interface.reports.bucket_sizes import CountRequest
-from quorate.interface.store import Admin
 
 LISTED_KEYS_MAX: Final = 10_000
 """DBSIZE lists this many keys with a quorum. If there are more, it has the replicas count them."""
@@ -91,13 +90,6 @@ async def dbsize(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(await listing.count(call, pattern) if count is None else count)
 
 
-async def _drop(call: Call, buckets: list[bytes]) -> bool:
-    result: Admin | Failure = await steps.Wait(partial(call.connection.server.store.flush_buckets, buckets))
-    if isinstance(result, Failure) and result.kind == "unknown":
-        raise Failed(result)  # The flush may still take effect, and would then delete keys written after an OK.
-    return not isinstance(result, Failure)
-
-
 async def randomkey(call: Call, arguments: list[bytes]) -> bytes:
     name = await listing.random_name(call, _pattern(call))
     return replies.null(call.resp3) if name is None else replies.bulk(*_shown(call, [name]))
@@ -109,8 +101,7 @@ async def flush(call: Call, arguments: list[bytes]) -> bytes:
         raise CallerError("syntax error: there are ASYNC and SYNC, which do the same")
     connection, user = call.connection, call.account.name
     pattern = KeyPattern(b"*", None) if arguments[0].upper() == b"FLUSHALL" else _pattern(call)
-    named = connection.server.store.buckets()
-    deleted = await call.outcome(listing.delete_all(call, pattern, partial(_drop, call), named))
+    deleted = await call.outcome(Flush(call, connection.server.store, pattern).run())
     result = deleted.message if isinstance(deleted, Failure) else f"ok: {deleted.keys} keys deleted"
     if not isinstance(deleted, Failure) and deleted.buckets:
         result += ", and the buckets " + ", ".join([replies.shown(name or b"*") for name in deleted.buckets])

@@ -2,8 +2,8 @@
 *epoch*: a generation of its contents (`metadata.bucket_epochs`).
 
 The reply comes when all reachable members use the new ring. An absent member may accept writes to the old contents
-until it reconnects. So a client's flush needs all members, and an operator's change is refused unless the absent
-members can copy those writes to the new contents later (`replica.late_write_rules`).
+until it reconnects. So a client's flush of an always-writable bucket needs all members, and an operator's change is
+refused unless the absent members can copy those writes to the new contents later (`replica.late_write_rules`).
 """
 
 from __future__ import annotations
@@ -68,20 +68,25 @@ class BucketEpochChanges(Component):
 
         run_command(self._decided(buckets, deleted, force), reply)
 
-    def flush(self, holds: WriteHolds, buckets: Sequence[bytes], reply: Reply) -> None:
+    def flush(self, holds: WriteHolds, buckets: Sequence[bytes], reply: Reply, spared: Sequence[bytes] = ()) -> None:
         """Empty buckets for a client, as described for `interface.store.ClusterAdmin.flush_buckets`."""
 
         def flushed(present: ClusterMetadata, version: int) -> BucketEpochs:
             functions = [FUNCTIONS] if FUNCTIONS in present.buckets.buckets else []
-            return present.bucket_epochs.flushed(buckets, version, _spared(present, buckets) + functions)
+            return present.bucket_epochs.flushed(buckets, version, [*_spared(present, buckets), *functions, *spared])
 
         async def everywhere() -> Admin | Failure:
-            if missing := await self._away():
-                return self._peers.failure("unavailable", "not every member can be reached", missing)
+            kinds = _kinds(self._view, buckets, spared)
+            needs_all = not all(one.serialised and not one.converting for one in kinds)
+            away = await self._away()
+            if away and (needs_all or could_acknowledge(away, _write_quorums(self._view, kinds))):
+                return self._peers.failure(
+                    "unavailable", "nothing was deleted: too many members are out of reach", away
+                )
             if holds.holds_any(buckets):
                 return Failure("unavailable", "a backup is being restored")
-            result = await self._decided(buckets, flushed)
-            if isinstance(result, Admin) and result.document["unreached"]:
+            result = await self._decided(buckets, flushed, spared=spared)
+            if needs_all and isinstance(result, Admin) and result.document["unreached"]:
                 return Failure("unknown", f"the flush has not reached {', '.join(result.document['unreached'])} yet")
             return result
 
@@ -152,7 +157,9 @@ class BucketEpochChanges(Component):
             return peers.failure("unavailable", "another region is still receiving the load", sorted(set(behind)))
         return None
 
-    async def _decided(self, buckets: Sequence[bytes], change: Change, force: bool = False) -> Admin | Failure:
+    async def _decided(
+        self, buckets: Sequence[bytes], change: Change, force: bool = False, spared: Sequence[bytes] = ()
+    ) -> Admin | Failure:
         view = self._view
         before = decided = view.bucket_epochs
 
@@ -169,7 +176,7 @@ class BucketEpochChanges(Component):
         if failure := self._decisions.refusal(following) or await no_majority(self._node):
             return failure
         away = await self._away()
-        if away and not force and could_acknowledge(away, _write_quorums(view, buckets)):
+        if away and not force and could_acknowledge(away, _write_quorums(view, _kinds(view, buckets, spared))):
             return self._peers.failure("unavailable", COULD_WRITE, away)
         if failure := await self._decisions.decided(following):
             return failure
@@ -178,22 +185,27 @@ class BucketEpochChanges(Component):
         if behind := await members_behind(self._node, reached, decided.changed, ends_ms, ASK_TIMEOUT_MS):
             return self._peers.failure("unknown", "the change is decided, but not in effect everywhere yet", behind)
         replaced = [name for name in buckets if name == ALL_BUCKETS or before.live(name) != decided.live(name)]
-        if away and any(name == ALL_BUCKETS or not view.bucket(name).serialised for name in replaced):
+        if away and not all(one.serialised for one in _kinds(view, replaced, spared)):
             await pause(self._ports, REPLY_DELAY_MS)
         entry, unreached = decided.entry(buckets[0] if buckets else ALL_BUCKETS), self._peers.names(away)
         return Admin({"live": entry.live, "previous": entry.previous, "staged": entry.staged, "unreached": unreached})
 
 
-def _write_quorums(view: NodeView, buckets: Sequence[bytes]) -> Iterator[tuple[Sequence[int], int]]:
+def _kinds(view: NodeView, buckets: Sequence[bytes], spared: Sequence[bytes]) -> list[BucketView]:
+    """Return one bucket for each way in which these buckets are replicated."""
+    exceptions = set(spared)
+    names = [DEFAULTS, *[one for one in view.named() if one not in exceptions]] if ALL_BUCKETS in buckets else buckets
+    return list({(one.scheme, one.serialised, one.converting): one for one in map(view.bucket, names)}.values())
+
+
+def _write_quorums(view: NodeView, kinds: Sequence[BucketView]) -> Iterator[tuple[Sequence[int], int]]:
     """Yield (members, acknowledgements needed) for each group of members that could accept a write to these buckets.
 
     The bucket's w is ignored, because a request may ask for a lower one. In an always-writable bucket the result is 2,
     although one member can accept a write: a member that was cut off alone copies its writes to the bucket's new
     contents when it reconnects, so none is lost.
     """
-    names = [DEFAULTS, *view.named()] if ALL_BUCKETS in buckets else buckets
-    kinds: dict[object, BucketView] = {(one.scheme, one.serialised): one for one in map(view.bucket, names)}
-    for bucket in kinds.values():
+    for bucket in kinds:
         if bucket.serialised:
             sides = dict.fromkeys([side for one in bucket.placements for side in one.sides or (one.read_replicas,)])
             yield from [(side, majority(len(side))) for side in sides]

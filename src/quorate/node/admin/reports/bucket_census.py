@@ -176,6 +176,7 @@ class BucketCensus(Component):
             return CensusReply(ask.id, Status.OVERLOADED, [], b"")
         self._running += 1
         try:
+            await self._storage.tails.applied(ask.bucket)  # Include the latest writes of `conflicts=none` keys.
             return await self._sizes(ask)
         except StorageError:
             return CensusReply(ask.id, Status.FENCED, [], b"")

@@ -1,0 +1,113 @@
+"""A command that empties `conflicts=none` buckets keeps or deletes each transaction as a whole."""
+
+from __future__ import annotations
+
+import pytest
+from hiredis import ReplyError
+
+from quorate.data import flush, listing
+from quorate.values.transactions.protocol import APPLY, COMMIT
+from tests.unit.transaction_cluster import TransactionCluster
+from tests.unit.user_examples import PASSWORD, user
+
+COUNTERS = ["app-a:n", "app-m:n", "app-z:n"]
+INCR_ALL = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end"
+TRANSACTIONS = {
+    "MULTI": lambda keys: [["MULTI"], *[["INCR", key] for key in keys], ["EXEC"]],
+    "script": lambda keys: [["EVAL", INCR_ALL, len(keys), *keys]],
+    "MSET": lambda keys: [["MSET", *[word for key in keys for word in (key, 1)]]],
+}
+
+
+def flush_during_transactions(cluster, flusher, command, kind="MULTI", counters=COUNTERS):
+    """Each transaction also creates a key, which no earlier listing has."""
+    writer, created = cluster.client(1), []
+    writer.call("MSET", *[word for at in range(20) for word in (f"app:{at}", 1)])
+
+    def write():
+        created.append(f"app:new-{len(created)}")
+        writer.send(*TRANSACTIONS[kind]([*counters, created[-1]]))
+
+    def is_flushed():
+        if writer.has_reply():
+            write()
+        return flusher.has_reply()
+
+    write()
+    writer.reply()
+    cluster.world.run(50)
+    flusher.send(command.split())
+    cluster.run_until(is_flushed)
+    assert not isinstance(flusher.reply(), ReplyError)
+    writer.reply()
+    survivors = writer.call("EXISTS", *created)
+    counted = min(survivors, 1) if kind == "MSET" else survivors
+    assert [int(value or 0) for value in writer.call("MGET", *counters)] == [counted] * len(counters)
+    assert writer.call("EXISTS", created[0], "app:0") == 0
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("command", ["FLUSHALL", "FLUSHDB", "KV.DROP app"])
+@pytest.mark.parametrize("kind", TRANSACTIONS)
+@pytest.mark.parametrize("road", ["at the leader", "one round", "intents", "five nodes", "a node is down"])
+def test_a_flush_tears_no_transaction(command, kind, road):
+    cluster = TransactionCluster(5 if road == "five nodes" else 3)
+    if road == "one round":
+        cluster.run_here(1)
+    elif road == "intents":
+        cluster.use_intents(1)
+    elif road == "a node is down":
+        cluster.kill(3)
+        cluster.world.run(3_000)
+    counters = ["app:a", "app:m", "app:z"] if "DROP" in command else COUNTERS
+    flush_during_transactions(cluster, cluster.client(2), command, kind, counters)
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(
+    ("rights", "listed_max"), [(("app", "app-a", "app-m", "app-z"), 100), (("app*",), 100), (("app*",), 3)]
+)
+def test_a_flush_by_a_user_with_some_buckets_tears_no_transaction(rights, listed_max, monkeypatch):
+    monkeypatch.setattr(listing, "LIST_PAGE_KEYS_MAX", 5)
+    monkeypatch.setattr(flush, "LISTED_KEYS_MAX", listed_max)
+    cluster = TransactionCluster()
+    cluster.client(1).call("SET", "other:k", "kept")
+    cluster.server(2).logins.renew({"app": user(write=rights)})
+    flusher = cluster.client(2)
+    flusher.call("AUTH", "app", PASSWORD)
+    flush_during_transactions(cluster, flusher, "FLUSHDB")
+    assert cluster.client(1).call("GET", "other:k") == b"kept"
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("step", [COMMIT, APPLY])
+@pytest.mark.parametrize("keys", [["b:x", "redis-db-1:y"], ["redis-db-1:y", "z:x"]], ids=["primary", "intent"])
+def test_a_flush_of_one_database_leaves_the_other_with_the_outcome_of_an_interrupted_transaction(step, keys):
+    cluster = TransactionCluster()
+    cluster.interrupt(1, step, [["SET", key, "new"] for key in keys])
+    client = cluster.client(2)
+    assert client.call("FLUSHDB") == b"OK"
+    assert client.call("MGET", *keys) == [b"new" if step == APPLY and "redis-db" in key else None for key in keys]
+
+
+def test_always_writable_buckets_are_flushed_too_while_a_node_is_down():
+    cluster = TransactionCluster()
+    client = cluster.client(1)
+    client.call("KV.BUCKET", "cache", "conflicts=lww")
+    cluster.run_until(lambda: not any(node.view.ring.transition for node in cluster.nodes.values()), 60_000)
+    for key in ("cache:k", "b:k", "redis-db-2:k"):
+        assert client.call("SET", key, 1) == b"OK"
+    cluster.kill(3)
+    cluster.world.run(3_000)
+    assert client.call("FLUSHDB") == b"OK"
+    assert [client.call("GET", key) for key in ("cache:k", "b:k", "redis-db-2:k")] == [None, None, b"1"]
+
+
+def test_a_flush_without_a_majority_is_refused():
+    cluster = TransactionCluster()
+    cluster.client(1).call("SET", "b:k", 1)
+    for other in (2, 3):
+        cluster.cut(1, other)
+    cluster.world.run(3_000)
+    assert str(cluster.client(1).call("FLUSHALL")).startswith("UNAVAILABLE")
+    assert cluster.client(2).call("GET", "b:k") == b"1"
