@@ -17,7 +17,7 @@ first rewrites the request to use the name of the bucket's current epoch (`node.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from msgspec.structs import replace
@@ -50,6 +50,7 @@ from quorate.node.common.parts.key_queues import KeyQueues, WaitingRequest
 from quorate.node.common.parts.peers import NodePeers
 from quorate.node.common.requests.admission import Admission
 from quorate.node.consistent.groups.path import GroupPath, change_register_expiry
+from quorate.node.consistent.groups.pause import LeaderPause
 from quorate.replica.storage import NodeStorage
 from quorate.values.requests import PutRequest
 
@@ -77,6 +78,7 @@ class Router(NodeContext):
         self._plain = PlainPath(operations, admission, self.leases.requeuer)
         self._merging = MergingPath(operations, admission, self.leases)
         self.group_path = GroupPath(operations, admission, self.leases.locks)
+        self._leader_pause = LeaderPause(self, self.group_path.groups)
         self.coordinator = self._plain
         self._cold_reads = storage.cold_reads
         self.cold_requests = ColdRequests(self)
@@ -123,6 +125,9 @@ class Router(NodeContext):
             self._merging.put(Put(bucket, request, reply, remaining_ms))
         else:
             self._plain.put(PlainPut(bucket, request, reply, remaining_ms, caught_up))
+
+    def pause_leaders(self, members: list[int]) -> Awaitable[None]:
+        return self._leader_pause.everywhere(members)
 
     def change_expiry(self, request: ExpiryRequest, reply: ExpiryReply) -> None:
         if self._cold_reads.is_on and self.cold_requests.parks(request, reply, self.change_expiry):

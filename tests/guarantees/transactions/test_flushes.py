@@ -6,6 +6,7 @@ import pytest
 from hiredis import ReplyError
 
 from quorate.data import flush, listing
+from quorate.node.consistent.groups.pause import LeaderPause
 from quorate.values.transactions.protocol import APPLY, COMMIT
 from tests.unit.transaction_cluster import TransactionCluster
 from tests.unit.user_examples import PASSWORD, user
@@ -30,6 +31,7 @@ def flush_during_transactions(cluster, flusher, command, kind="MULTI", counters=
 
     def is_flushed():
         if writer.has_reply():
+            assert not isinstance(writer.reply(), ReplyError)
             write()
         return flusher.has_reply()
 
@@ -39,7 +41,7 @@ def flush_during_transactions(cluster, flusher, command, kind="MULTI", counters=
     flusher.send(command.split())
     cluster.run_until(is_flushed)
     assert not isinstance(flusher.reply(), ReplyError)
-    writer.reply()
+    assert not isinstance(writer.reply(), ReplyError)
     survivors = writer.call("EXISTS", *created)
     counted = min(survivors, 1) if kind == "MSET" else survivors
     assert [int(value or 0) for value in writer.call("MGET", *counters)] == [counted] * len(counters)
@@ -111,3 +113,42 @@ def test_a_flush_without_a_majority_is_refused():
     cluster.world.run(3_000)
     assert str(cluster.client(1).call("FLUSHALL")).startswith("UNAVAILABLE")
     assert cluster.client(2).call("GET", "b:k") == b"1"
+
+
+WRITES = [["SET", "b:k", 1], ["INCR", "b:n"], ["RPUSH", "b:l", 1], ["LPOP", "b:l"], ["EVAL", INCR_ALL, 2, "b:x", "c:y"]]
+
+
+def replies_during_flushes(cluster):
+    """Clients of every node keep writing. Returns their replies."""
+    clients = [(cluster.client(node), write) for node in cluster.nodes for write in WRITES]
+    flusher, replies = cluster.client(2), []
+
+    def is_flushed():
+        for client, write in clients:
+            if client.has_reply():
+                replies.append(client.reply())
+                client.send(write)
+        return flusher.has_reply()
+
+    for client, write in clients:
+        client.send(write)
+    for _ in range(3):
+        flusher.send(["FLUSHDB"])
+        cluster.run_until(is_flushed)
+    cluster.run_until(lambda: all(client.has_reply() for client, _ in clients), 2_000)
+    return replies + [client.reply() for client, _ in clients]
+
+
+@pytest.mark.extended
+def test_a_flush_fails_no_write_that_is_under_way():
+    assert not [reply for reply in replies_during_flushes(TransactionCluster()) if isinstance(reply, ReplyError)]
+
+
+@pytest.mark.extended
+def test_a_write_whose_outcome_a_flush_has_erased_does_not_keep_its_client_waiting(monkeypatch):
+    async def do_nothing(self, members):
+        pass
+
+    monkeypatch.setattr(LeaderPause, "everywhere", do_nothing)  # As at feature level 10.
+    errors = [reply for reply in replies_during_flushes(TransactionCluster()) if isinstance(reply, ReplyError)]
+    assert {str(error).split()[0] for error in errors} == {"UNKNOWN"}

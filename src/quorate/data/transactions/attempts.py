@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from quorate.base import limits, steps
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, Failure
 from quorate.data.failures import CHANGED_KIND
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version
@@ -23,6 +23,7 @@ from quorate.data.transactions.in_doubt import InDoubtCommit
 from quorate.data.workspaces.workspace import Workspace
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Context
+from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.values.intent_types import Step
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import WRITE, CommitRequest, CommitResult, primary_of
@@ -251,6 +252,8 @@ class Attempts:
         close()
         assert result is not None
         if isinstance(result, Failure):
+            if result.kind == "unavailable" and result.code is Code.BUCKET_REPLACED:
+                return PutResult(EMPTY_CONTEXT, 0, (), False)  # The next attempt reads the bucket's new contents.
             raise Failed(result)
         session.has_written = session.has_written or result.done
         return result

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from quorate.base.limits import BYTES_PER_MS_MIN, REQUEST_TIMEOUT_DEFAULT_MS, REQUEST_TIMEOUT_MAX_MS
@@ -94,6 +94,10 @@ class NodeContext:
 
     def put(self, request: PutRequest, reply: PutReply, remaining_ms: int = 0, caught_up: bool = False) -> None:
         """Coordinate or forward a write. `caught_up` is True if this node has just read the key from other replicas."""
+        raise NotImplementedError
+
+    def pause_leaders(self, members: list[int]) -> Awaitable[None]:
+        """Have the leaders here and on `members` finish their rounds (`node.consistent.groups.pause`)."""
         raise NotImplementedError
 
     def change_expiry(self, request: ExpiryRequest, reply: Callable[[Any], None]) -> None:

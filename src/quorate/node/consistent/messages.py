@@ -1,4 +1,4 @@
-"""The messages that renew the ring (`votes`), and those that watch `conflicts=none` keys (`watches`)."""
+"""The messages that renew the ring (`votes`), watch `conflicts=none` keys (`watches`), and pause leaders."""
 
 from __future__ import annotations
 
@@ -54,3 +54,16 @@ class AwaitWaiters(PeerMessage, frozen=True, tag=93):
 
     replies = (WaitersServed,)
     checks_key = True
+
+
+class PauseReply(PeerMessage, frozen=True, tag=96):
+    id: Count
+
+
+class PauseAsk(PeerMessage, frozen=True, tag=95):
+    """Asks a member to run no request at its leaders until the ring changes (`groups.pause`). It needs `LEVEL_0_12`."""
+
+    id: Count
+    ring_version: Count
+
+    replies = (PauseReply,)

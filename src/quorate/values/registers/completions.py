@@ -20,7 +20,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, Failure
 from quorate.base.limits import KIB
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.values.plain.operations import FORGOTTEN
@@ -46,7 +46,8 @@ _REPLY_LOST: Final = Failure("unknown", "the write was done, but its reply was l
 
 def is_final(failure: Failure) -> bool:
     """True if repeating the write again cannot reveal whether it was applied."""
-    return any(message in failure.message for message in (_SUPERSEDED.message, _REPLY_LOST.message, FORGOTTEN))
+    final = (_SUPERSEDED.message, _REPLY_LOST.message, FORGOTTEN, Code.BUCKET_REPLACED.value)
+    return any(message in failure.message for message in final)
 
 
 class _Ledger:

@@ -80,9 +80,7 @@ class BucketEpochChanges(Component):
             needs_all = not all(one.serialised and not one.converting for one in kinds)
             away = await self._away()
             if away and (needs_all or could_acknowledge(away, _write_quorums(self._view, kinds))):
-                return self._peers.failure(
-                    "unavailable", "nothing was deleted: too many members are out of reach", away
-                )
+                return self._peers.failure("unavailable", "nothing was deleted: too many members are away", away)
             if holds.holds_any(buckets):
                 return Failure("unavailable", "a backup is being restored")
             result = await self._decided(buckets, flushed, spared=spared)
@@ -168,6 +166,10 @@ class BucketEpochChanges(Component):
             before, decided = present.bucket_epochs, change(present, present.ring.version + 1)
             return replace(present.next_version(), used_bucket_epochs=decided)
 
+        def replaced_kinds() -> list[BucketView]:
+            names = [name for name in buckets if name == ALL_BUCKETS or before.live(name) != decided.live(name)]
+            return _kinds(view, names, spared)
+
         if not view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
         for name in buckets:
@@ -178,14 +180,15 @@ class BucketEpochChanges(Component):
         away = await self._away()
         if away and not force and could_acknowledge(away, _write_quorums(view, _kinds(view, buckets, spared))):
             return self._peers.failure("unavailable", COULD_WRITE, away)
+        reached = [member for member in view.other_numbers if member not in away]
+        if any(one.serialised for one in replaced_kinds()):
+            await self._node.pause_leaders(reached)
         if failure := await self._decisions.decided(following):
             return failure
-        reached = [member for member in view.other_numbers if member not in away]
         ends_ms = self._ports.clock.monotonic_ms() + ADOPTED_WITHIN_MS
         if behind := await members_behind(self._node, reached, decided.changed, ends_ms, ASK_TIMEOUT_MS):
             return self._peers.failure("unknown", "the change is decided, but not in effect everywhere yet", behind)
-        replaced = [name for name in buckets if name == ALL_BUCKETS or before.live(name) != decided.live(name)]
-        if away and not all(one.serialised for one in _kinds(view, replaced, spared)):
+        if away and not all(one.serialised for one in replaced_kinds()):
             await pause(self._ports, REPLY_DELAY_MS)
         entry, unreached = decided.entry(buckets[0] if buckets else ALL_BUCKETS), self._peers.names(away)
         return Admin({"live": entry.live, "previous": entry.previous, "staged": entry.staged, "unreached": unreached})

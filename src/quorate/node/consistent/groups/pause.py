@@ -1,0 +1,54 @@
+"""Has all leaders finish their rounds before a ring change deletes or replaces `conflicts=none` buckets.
+
+A write that is in flight during that change ends as unknown: it may have been applied, so it cannot start again in the
+new contents. A write that waits at its leader can. The pause only avoids those errors, and nothing else relies on it.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from quorate.base.feature_level import LEVEL_0_12
+from quorate.dynamo.gossip.answers import answers_with_own, serve
+from quorate.net.waits import pause
+from quorate.node.common.context import NodeContext
+from quorate.node.consistent.groups.service import Groups
+from quorate.node.consistent.messages import PauseAsk, PauseReply
+
+PAUSE_MS: Final = 400
+"""The pause ends with the next ring version, or after this long. The requests that wait must not time out."""
+_DRAIN_MS: Final = PAUSE_MS // 4
+
+
+class LeaderPause:
+    def __init__(self, node: NodeContext, groups: Groups) -> None:
+        self._node = node
+        self._groups = groups
+        serve(node.peers, PauseAsk, self._answer)
+
+    async def everywhere(self, members: list[int]) -> None:
+        """Pause the leaders on this node and on `members`, and wait briefly until they have sent their replies."""
+        view = self._node.view
+        if view.level >= LEVEL_0_12:
+            question = partial(PauseAsk, ring_version=view.version)
+            await answers_with_own(self._node.peers, members, question, _DRAIN_MS, self._answer)
+
+    async def _answer(self, ask: PauseAsk) -> PauseReply:
+        groups, ports = self._groups, self._node.ports
+        if ask.ring_version == self._node.view.version != groups.paused_version:
+            groups.paused_version = ask.ring_version
+            ports.scheduler.call_later(PAUSE_MS, partial(self._end, ask.ring_version))
+        ends_ms = ports.clock.monotonic_ms() + _DRAIN_MS
+        while ports.clock.monotonic_ms() < ends_ms and self._holds_replies():
+            await pause(ports, 1)
+        return PauseReply(ask.id)
+
+    def _holds_replies(self) -> bool:
+        return any(group.leader is not None and group.leader.held() for group in self._groups.groups.values())
+
+    def _end(self, ring_version: int) -> None:
+        if self._groups.paused_version == ring_version:
+            self._groups.paused_version = -1
+            for group in self._groups.groups.values():
+                group.unpark()
