@@ -152,6 +152,18 @@ def test_a_power_failure_costs_no_vote_for_long(dead: int) -> None:
     assert isinstance(decide(cluster, alive[0], b"b", ttl="60"), Admin)
 
 
+def test_a_change_right_after_a_power_failure_waits_for_the_votes() -> None:
+    cluster = SmallCluster()
+    for number in (1, 2, 3):
+        cluster.kill(number)
+        cluster.engines[number].lose_power()
+    for number in (1, 2, 3):
+        cluster.join(number)
+    cluster.world.run(100)
+    assert cluster.nodes[1].rings.doubted
+    assert isinstance(decide(cluster, 1, b"b", ttl="60"), Admin)
+
+
 @pytest.mark.parametrize("lost", ["its votes", "nothing"])
 @pytest.mark.parametrize(
     ("level", "witness"), [(10, Witness.SILENT), (11, Witness.DISAGREES)], ids=["0.11", "declared"]

@@ -143,7 +143,7 @@ class RingChain:
         if fault:
             raise CallerError(f"this ring cannot be proposed: {fault}; plan the change anew on the present ring")
         if not self._acceptor.may_vote:
-            raise Unavailable(f"member {self.number} has no vote while it recovers. Retry, or use another node")
+            raise Unavailable("this node is still recovering, and cannot vote. Retry, or use --node with another node")
         ballot = Ballot(max(state.promised.round, above.round) + 1, self.number)
         if ballot.round > ROUND_MAX:
             raise Unavailable(f"a peer made member {self.number} promise too much; give the command to another member")

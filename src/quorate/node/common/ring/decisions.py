@@ -24,7 +24,15 @@ from quorate.base.errors import CallerError, QuorateError, Unavailable
 from quorate.base.failure import Failure
 from quorate.base.plain_text import shell_word
 from quorate.metadata.contents import ClusterMetadata, Fate, fate_of, following, of_value
-from quorate.metadata.paxos.proposer import ATTEMPT_TIMEOUT_MS, End, Outcome, Outgoing, Proposer, retry_delay_ms
+from quorate.metadata.paxos.proposer import (
+    ATTEMPT_TIMEOUT_MS,
+    ATTEMPTS_MAX,
+    End,
+    Outcome,
+    Outgoing,
+    Proposer,
+    retry_delay_ms,
+)
 from quorate.metadata.paxos.protocol import (
     NO_BALLOT,
     Accept,
@@ -169,7 +177,11 @@ class RingDecisions(Component):
             self._give_up(request, base, Failure("caller", str(error)))
             return
         except Unavailable as error:
-            self._give_up(request, base, Failure("unavailable", str(error)))
+            if self._votes_soon() and request.attempts + 1 < ATTEMPTS_MAX:
+                request.attempts += 1
+                self._retry(request)
+            else:
+                self._give_up(request, base, Failure("unavailable", str(error)))
             return
         attempt = self._timed(request)
         self._rings.make_durable(
