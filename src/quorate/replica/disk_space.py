@@ -25,6 +25,8 @@ from quorate.metadata.workers import split_worker_name
 
 CHECK_INTERVAL_MS: Final = 1_000
 RESERVE_CHECK_INTERVAL_MS: Final = 100
+AMPLE_BYTES: Final = 16_384 * MIB
+"""With this much room, the disk cannot fill within `CHECK_INTERVAL_MS`."""
 SLACK_BYTES: Final = 64 * MIB
 """Extra room for the writes that arrive between two checks. It is capped at a sixteenth of the disk."""
 DELETES_SHARE: Final = 0.01
@@ -84,6 +86,8 @@ class DiskWatch:
                 room = self.measure_room()
                 shared = replace(room, needed_bytes=room.needed_bytes * self._workers_on_disk())
                 self.writable_fraction = keep_reserve(self._read_only_mode, shared, minimum)
+                if self.writable_fraction * room.disk_bytes > AMPLE_BYTES:
+                    return CHECK_INTERVAL_MS
         return CHECK_INTERVAL_MS if self.measure_room is None else RESERVE_CHECK_INTERVAL_MS
 
     def _workers_on_disk(self) -> int:

@@ -64,7 +64,7 @@ class AntiEntropy:
     def exchange(
         self,
         peer: int,
-        on_compared: Callable[[int, PartitionFigures], None],
+        on_compared: Callable[[int, list[PartitionFigures]], None],
         bucket: bytes = b"",
         wanted: Collection[tuple[int, int]] | None = None,
         periodic: bool = False,
@@ -83,9 +83,8 @@ class AntiEntropy:
             figures = await exchange.run()
         finally:
             self._exchange = None
-        for found in figures.equal_but_for_immovable:
-            if exchange.ring_version == self._view.version:
-                self._on_caught_up(peer, found)
+        if exchange.ring_version == self._view.version:
+            self._on_caught_up(peer, figures.equal_but_for_immovable)
         if self._bootstrap.partitions:
             self._bootstrap.on_exchanged(peer, in_vain=bool(figures.ended_because) and not figures.compared)
         self._ports.count("exchanges")
@@ -101,16 +100,17 @@ class AntiEntropy:
             log.info("compared with %s: %d records received, %d sent", name, figures.received, figures.sent)
         return figures
 
-    def note(self, peer: int, found: PartitionFigures) -> None:
-        """Record that the running exchange has found or made a whole partition equal on both nodes."""
+    def note(self, peer: int, found: list[PartitionFigures]) -> None:
+        """Record that the running exchange has found or made whole partitions equal on both nodes."""
         assert self._exchange is not None
         if self._exchange.ring_version == self._view.version:
             self._on_caught_up(peer, found)
-        self._damage.on_compared(peer, found.partition, found.n)
+        self._damage.on_compared(peer, found)
 
-    def _on_caught_up(self, peer: int, found: PartitionFigures) -> None:
-        """Report to the bootstrap that this node now has all of `peer`'s records in the partition `found`."""
-        self._bootstrap.on_compared(peer, found.partition, found.n, found.whole)
+    def _on_caught_up(self, peer: int, found: list[PartitionFigures]) -> None:
+        """Report to the bootstrap that this node now has all of `peer`'s records in the partitions `found`."""
+        for one in found if self._bootstrap.partitions else ():
+            self._bootstrap.on_compared(peer, one.partition, one.n, one.whole)
 
     def _needs_transfer(self, n: int, partition: int) -> bool:
         """True if this node should fetch the partition in large blocks, because it may lack most of it."""
@@ -201,7 +201,11 @@ class Damage:
         for key in damaged:
             self._at_begin.setdefault(key[0] << 8 | key[1], []).append(key)
 
-    def on_compared(self, peer: int, partition: int, n: int) -> None:
+    def on_compared(self, peer: int, found: list[PartitionFigures]) -> None:
+        for one in found if self._at_begin else ():
+            self._remove_lost(peer, one.partition, one.n)
+
+    def _remove_lost(self, peer: int, partition: int, n: int) -> None:
         """Record that this node and `peer` agree on a partition. `n` selects the buckets (`dynamo.ring.schemes`).
 
         A damaged record is removed once all other replicas have been compared and none had a copy.

@@ -16,6 +16,7 @@ record holds up no other record, and a failure in one partition no other partiti
 from __future__ import annotations
 
 import logging
+import struct
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -141,13 +142,13 @@ class Exchange:
         self,
         parts: Parts,
         peer: int,
-        on_compared: Callable[[int, PartitionFigures], None],
+        on_compared: Callable[[int, list[PartitionFigures]], None],
         needs_transfer: Callable[[int, int], bool],
         bucket: bytes = b"",
         wanted: Collection[tuple[int, int]] | None = None,
         periodic: bool = False,
     ) -> None:
-        """`on_compared(peer, figures)` is called for each partition that was found or made equal.
+        """`on_compared(peer, figures)` is called with the partitions that were found or made equal.
 
         `bucket` limits the exchange to one stored bucket, and `wanted` to some (scheme, partition) pairs. A `periodic`
         exchange skips the partitions that the peer is bootstrapping, since the peer fetches those itself.
@@ -246,9 +247,7 @@ class Exchange:
         differing, unhashed = set(reply.differing), set(reply.unhashed)
         self.figures.unhashed += len(unhashed)
         self._incomplete_at_peer = set(reply.unfilled)
-        for partition in ready:
-            if partition not in differing and partition not in unhashed:
-                self._equal(self._figures_of(n, partition))
+        self._equal([self._figures_of(n, one) for one in ready if one not in differing and one not in unhashed])
         return [partition for partition in ready if partition in differing and not self._is_left_to_peer(n, partition)]
 
     def _is_left_to_peer(self, n: int, partition: int) -> bool:
@@ -257,8 +256,8 @@ class Exchange:
     def _figures_of(self, n: int, partition: int) -> PartitionFigures:
         return PartitionFigures(n, partition, partition not in self._incomplete_at_peer)
 
-    def _equal(self, found: PartitionFigures) -> None:
-        self.figures.compared += 1
+    def _equal(self, found: list[PartitionFigures]) -> None:
+        self.figures.compared += len(found)
         self._on_compared(self.peer, found)
 
     # --- one partition ---
@@ -287,7 +286,7 @@ class Exchange:
             if found.left_out == found.immovable and not self._bucket:
                 self.figures.equal_but_for_immovable.append(found)
             raise _PartitionGivenUp(f"{found.left_out} of its records could not be repaired")
-        self._equal(found)
+        self._equal([found])
 
     def _tree(self, found: PartitionFigures) -> HashTree:
         if not self._storage.trees.ready(found.partition, found.n):
@@ -491,4 +490,4 @@ class Exchange:
 
 
 def _packed(sums: Sequence[int]) -> bytes:
-    return b"".join(total.to_bytes(8, "big") for total in sums)
+    return struct.pack(f">{len(sums)}Q", *sums)

@@ -7,6 +7,7 @@ more than one partition, or reply with more than `EXCHANGE_BYTES_MAX` and one re
 from __future__ import annotations
 
 import logging
+import struct
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -85,10 +86,12 @@ class ExchangeResponder:
         unhashed: list[int] = []
         unfilled: list[int] = []
         if status == Status.OK:
-            for place, partition in enumerate(partitions):
-                if busy or self._partition_status(message.n, partition) != Status.OK:
+            n, trees, held_back = message.n, self._storage.trees, self._parts.bootstrap.held_back
+            stored = {partition for partition, one in enumerate(self._view.placements_of(n)) if one.stores}
+            for partition, root in zip(partitions, _unpacked(roots), strict=True):
+                if busy or partition not in stored or partition in held_back or not trees.ready(partition, n):
                     unhashed.append(partition)
-                elif self._storage.trees.root(partition, message.n) != _sum_at(roots, place):
+                elif trees.root(partition, n) != root:
                     differing.append(partition)
             unfilled = [partition for partition in partitions if self._is_incomplete(message.n, partition)]
         self._ports.transport.send(member, TreeRootsReply(message.id, status, differing, unhashed, unfilled))
@@ -106,7 +109,7 @@ class ExchangeResponder:
         differing: list[int] = []
         if status == Status.OK:
             mine = self._storage.trees.tree(message.partition, message.n).sums(message.width, nodes)
-            differing = [node for place, node in enumerate(nodes) if mine[place] != _sum_at(sums, place)]
+            differing = [node for node, own, other in zip(nodes, mine, _unpacked(sums), strict=True) if own != other]
         self._ports.transport.send(member, TreeSumsReply(message.id, status, differing))
 
     def on_leaf_keys(self, member: int, message: KeyList, age_ms: float) -> None:
@@ -219,8 +222,8 @@ class ExchangeResponder:
         return Status.OK if ready else Status.NOT_READY
 
 
-def _sum_at(sums: bytes, place: int) -> int:
-    return int.from_bytes(sums[8 * place : 8 * place + 8], "big")
+def _unpacked(sums: bytes) -> tuple[int, ...]:
+    return struct.unpack(f">{len(sums) // 8}Q", sums)
 
 
 def _check_numbers(numbers: list[int], count: int) -> None:

@@ -54,8 +54,10 @@ class Loads:
     def on_compared(self, epoch: int, peer: int, partition: int, scheme: int) -> None:
         """Note that this node has all records of a partition that `peer` had when a comparison began in `epoch`."""
         view = self._node.view
+        if epoch != self.epoch or (scheme, partition) in self._complete:
+            return
         voters = view.placements_of(scheme)[partition].read_replicas
-        if epoch == self.epoch and view.has_registers and peer in voters and not self.emptied.get(peer):
+        if peer in voters and not self.emptied.get(peer):
             peers = self._compared.setdefault((scheme, partition), set())
             peers.add(peer)
             if len(peers) >= len(voters) // 2:

@@ -3,6 +3,7 @@ supports `quorate repair` and `quorate status`."""
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from typing import Any
@@ -35,10 +36,11 @@ class NodeAntiEntropy(AntiEntropy):
         self, node: NodeContext, plan: PlanBootstrap, loads: Loads, delivers_to: Callable[[int], bool]
     ) -> None:
         super().__init__(node.parts, delivers_to)
+        self._node_view = node.view
         self._plan = plan
         self._loads = loads
         self._loads_epoch = -1
-        self._history: dict[int, dict[int, _History]] = {}
+        self._history: dict[int, dict[int, _History]] = defaultdict(lambda: defaultdict(_History))
         """The history of comparisons, keyed by replica placement (`dynamo.ring.schemes`) and then by partition."""
         self._last_ended_because = ""
 
@@ -61,11 +63,13 @@ class NodeAntiEntropy(AntiEntropy):
 
     # --- plans ---
 
-    def _on_caught_up(self, peer: int, found: PartitionFigures) -> None:
+    def _on_caught_up(self, peer: int, found: list[PartitionFigures]) -> None:
         super()._on_caught_up(peer, found)
-        self._plan.on_compared(peer, found.partition, found.n, found.whole)
-        if found.whole:
-            self._loads.on_compared(self._loads_epoch, peer, found.partition, found.n)
+        for one in found if self._plan.waiting else ():
+            self._plan.on_compared(peer, one.partition, one.n, one.whole)
+        for one in found if self._node_view.has_registers else ():
+            if one.whole:
+                self._loads.on_compared(self._loads_epoch, peer, one.partition, one.n)
 
     def _needs_transfer(self, n: int, partition: int) -> bool:
         return super()._needs_transfer(n, partition) or (n, partition) in self._plan.waiting
@@ -101,14 +105,15 @@ class NodeAntiEntropy(AntiEntropy):
         self._last_ended_because = figures.ended_because
         return figures
 
-    def note(self, peer: int, found: PartitionFigures) -> None:
+    def note(self, peer: int, found: list[PartitionFigures]) -> None:
         now_ms = self._ports.clock.wall_ms()
-        history = self._history.setdefault(found.n, {}).setdefault(found.partition, _History())
-        history.compared_ms, history.peer = now_ms, peer
-        if found.received or found.sent:
-            history.differed_ms = now_ms
-            history.received += found.received
-            history.sent += found.sent
+        for one in found:
+            history = self._history[one.n][one.partition]
+            history.compared_ms, history.peer = now_ms, peer
+            if one.received or one.sent:
+                history.differed_ms = now_ms
+                history.received += one.received
+                history.sent += one.sent
         super().note(peer, found)
 
     def report(self) -> dict[str, Any]:

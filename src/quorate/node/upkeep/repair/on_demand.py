@@ -152,8 +152,8 @@ class Repair(Component):
             sent=sent + figures.sent,
         )
 
-    def _note(self, member: int, found: PartitionFigures) -> None:
+    def _note(self, member: int, found: list[PartitionFigures]) -> None:
         peer = self._progress[member]
-        peer["compared"] = peer.get("compared", 0) + 1
+        peer["compared"] = peer.get("compared", 0) + len(found)
         if not self._bucket:
             self._anti_entropy.note(member, found)
