@@ -232,6 +232,36 @@ def test_a_long_scan_waits_for_few_reads_at_a_time(named):
     assert 0 < max(after - before for before, after in pairwise(waited_ms)) <= 3 * READ_MS
 
 
+@pytest.mark.extended
+@pytest.mark.parametrize("query", ["KV.RANGE b:{#}", "KV.QUERY b by_f EQ #"], ids=["ranges", "index"])
+def test_scans_that_arrive_together_wait_for_the_disk_in_turn(query):
+    cluster = PagedCluster(BUCKETS[0])
+    cluster.call(1, "KV.INDEX CREATE b by_f f; wait 2000; " + "; ".join(f"HSET b:{{{n}}}k f {n}" for n in range(30)))
+    empty_caches(cluster, set())
+    clients, waited_ms = [send(cluster, 1, query.replace("#", str(number))) for number in range(30)], [0]
+    for _ in range(400):
+        waited_ms.append(cluster.engines[1].reads.waited_ms)
+        cluster.world.run(0.5)
+    found = [name.removeprefix(b"b:") for one in clients for name in one.replies()[0][1]]
+    assert found == [b"{%d}k" % number for number in range(30)]
+    assert waited_ms[-1] > 10 * READ_MS
+    assert max(after - before for before, after in pairwise(waited_ms)) <= 2 * READ_MS
+
+
+@pytest.mark.extended
+def test_the_search_for_unused_pages_takes_a_small_share_of_a_slow_disk():
+    cluster, read_ms = PagedCluster(BUCKETS[0]), 20
+    cluster.call(
+        1, "; ".join(f"SADD b:{number} {members('m#', 10)}" for number in range(60)) + "; wait 30000; SET b:k 1"
+    )
+    empty_caches(cluster, set(), read_ms)
+    waited_ms = []
+    for _ in range(20):
+        waited_ms.append(cluster.engines[1].reads.waited_ms)
+        cluster.world.run(1_000)
+    assert 0 < max(after - before for before, after in pairwise(waited_ms)) <= 100
+
+
 @pytest.mark.parametrize("bucket", BUCKETS)
 def test_a_hot_key_passes_cold_ones_which_keep_their_order(bucket):
     cluster = PagedCluster(bucket)

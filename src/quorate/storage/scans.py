@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Callable, Iterator
 from typing import Final
 
-from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS, SCAN_WAIT_MS_MAX
+from quorate.base.limits import COLD_REQUESTS_MAX, SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS, SCAN_WAIT_MS_MAX
+from quorate.base.node_ports import Ports
 from quorate.base.ports import Engine, Space
 
 _REST_PER_WAIT: Final = 3
 _REST_MS_MAX: Final = 100.0
+_QUEUE_PAUSE_MS: Final = 1.0
 
 
 class Slice:
@@ -36,6 +39,47 @@ class Slice:
     def rest_ms(self) -> float:
         """The pause after which background work has held up requests for only a quarter of the time."""
         return min(_REST_PER_WAIT * (self._reads.waited_ms - self._began_ms), _REST_MS_MAX)
+
+
+class ScanQueue:
+    """Runs requests' scans in order, and pauses whenever the event loop has waited for the disk as long as a slice.
+
+    Otherwise all scans that arrive together would run in one iteration, and a key in memory would wait for their sum.
+    """
+
+    def __init__(self, ports: Ports) -> None:
+        self._ports = ports
+        self._time = Slice(ports.engine)
+        self._waiting: deque[Callable[[bool], None]] = deque()
+        self._is_paused = False
+
+    def run(self, scan: Callable[[bool], None]) -> None:
+        """Call `scan(True)` now or soon. `scan(False)` refuses it, because too many scans wait."""
+        if not self._waiting and not self._time.is_over():
+            scan(True)
+        elif len(self._waiting) >= COLD_REQUESTS_MAX:
+            self._ports.count("requests_shed")
+            scan(False)
+        else:
+            self._waiting.append(scan)
+            self._pause()
+
+    def _pause(self) -> None:
+        if self._waiting and not self._is_paused:
+            self._is_paused = True
+            self._ports.scheduler.call_later(_QUEUE_PAUSE_MS, self._resume)
+
+    def _resume(self) -> None:
+        self._time, self._is_paused = Slice(self._ports.engine), False
+        if self._ports.tasks.stopped:
+            return
+        try:
+            # Scans from memory wait for nothing, so their number is limited too.
+            for _ in range(min(len(self._waiting), SCAN_CHUNK_RECORDS)):
+                if not self._time.is_over():
+                    self._waiting.popleft()(True)
+        finally:
+            self._pause()
 
 
 def first_rows(engine: Engine, space: Space, start: bytes, end: bytes, rows_max: int) -> list[tuple[bytes, bytes]]:

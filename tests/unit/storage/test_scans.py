@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.base.limits import COLD_REQUESTS_MAX, SCAN_WAIT_MS_MAX
 from quorate.base.ports import Space
-from quorate.storage.scans import Cursor
+from quorate.storage.scans import Cursor, ScanQueue
 from quorate_testing.sim.slow_reads import ROWS_PER_BLOCK
 from tests.unit.small_cluster import SmallCluster
 
@@ -25,3 +26,14 @@ def test_a_cursor_returns_its_range_in_bounded_slices(read_ms, rows_max, release
     assert [row for one in slices for row in one] == rows[5:40]
     assert max(map(len, slices)) <= rows_max
     assert rested_ms == 3 * engine.reads.waited_ms
+
+
+def test_scans_queue_in_order_after_a_wait_for_the_disk_until_too_many_wait():
+    cluster, outcomes = SmallCluster(1), []
+    queue = ScanQueue(cluster.nodes[1].ports)
+    cluster.engines[1].reads.waited_ms += SCAN_WAIT_MS_MAX
+    for number in range(COLD_REQUESTS_MAX + 1):
+        queue.run(lambda may_run, number=number: outcomes.append((number, may_run)))
+    assert outcomes == [(COLD_REQUESTS_MAX, False)]
+    cluster.world.run(100)
+    assert outcomes[1:] == [(number, True) for number in range(COLD_REQUESTS_MAX)]

@@ -17,7 +17,8 @@ from quorate.interface.reports.bucket_sizes import BucketSize, SizesPage, SizesR
 from quorate.interface.store import ClusterAdmin
 
 VALID_MS: Final = 1_000
-VALID_MS_MAX: Final = 60_000
+VALID_MS_MAX: Final = 600_000
+RETRY_MS_MAX: Final = 60_000
 REST: Final = 100
 """A count stays valid for this multiple of the time that it took."""
 PAGES_MAX: Final = 32
@@ -54,6 +55,7 @@ class KeyCounts:
     async def _count(self) -> None:
         begun_ms, cursor = self._clock.monotonic_ms(), ""
         sizes: list[BucketSize] = []
+        valid_ms_max = RETRY_MS_MAX
         for _ in range(PAGES_MAX):
             page = await Wait[SizesPage | Failure](partial(self._store.bucket_sizes, SizesRequest(cursor=cursor)))
             if isinstance(page, Failure):
@@ -61,9 +63,9 @@ class KeyCounts:
             sizes += page.buckets
             cursor = page.cursor
             if not cursor:
-                self.sizes = sizes
+                self.sizes, valid_ms_max = sizes, VALID_MS_MAX
                 break
         now_ms, self._counting = self._clock.monotonic_ms(), False
-        self._due_ms = now_ms + min(VALID_MS_MAX, max(VALID_MS, REST * (now_ms - begun_ms)))
+        self._due_ms = now_ms + min(valid_ms_max, max(VALID_MS, REST * (now_ms - begun_ms)))
         for done in list(self._waiting):
             self._release(done)

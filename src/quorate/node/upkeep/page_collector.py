@@ -46,6 +46,8 @@ _BUSY_BYTES_PER_ROW: Final = 128
 """A key that is still being written, and has over `_BUSY_ROWS_MIN` rows, may gather this much more garbage per row."""
 _KEYS_AT_ONCE_MAX: Final = 1_024
 _PAUSE_MS: Final = 1.0
+_WALK_RESTS: Final = 6
+"""The walk never ends while records change. So it rests this much longer than other scans after a wait for the disk."""
 _MARKED_AT_ONCE: Final = 16
 _LOG_WAITS_MAX: Final = 100
 _LOG_WAIT_MS: Final = 250
@@ -122,6 +124,7 @@ class PageCollector(Component):
             self._walk_from, self._writes_at_walk = self._schedule.progress.position or PAGES, writes
         due: list[bytes] = []
         for _ in range(_KEYS_AT_ONCE_MAX):
+            time = Slice(self._ports.engine)
             try:
                 key = self._owner_from(self._walk_from) if self._is_on() else None
             except StorageError as error:
@@ -132,9 +135,10 @@ class PageCollector(Component):
                 break
             self._walk_from = prefix_end(page_key(key))
             self._walked += 1
+            rest_ms = _WALK_RESTS * time.rest_ms()
             if self._verifies or not paged_bytes(await self._record_of(key)):
                 due.append(key)
-            await pause(self._ports, 5 * _PAUSE_MS)
+            await pause(self._ports, 5 * _PAUSE_MS + rest_ms)
         await self._collect(due, admitted=True)
         if due:
             self._writes_at_walk = None  # A hint or a reader may have kept some pages.
@@ -219,8 +223,8 @@ class PageCollector(Component):
                 return
             time = Slice(self._ports.engine)
             start = self._sweep(key, guard, marked, start)
-            if time.is_over():
-                await pause(self._ports, time.rest_ms())
+            if rest_ms := time.rest_ms():
+                await pause(self._ports, rest_ms)
         lost = [page for page, found in marked.items() if not found and page not in guard.added]
         if lost:
             await self._restore(key, lost)
@@ -252,7 +256,7 @@ class PageCollector(Component):
         if guard.roots:  # The flush has run callbacks that used another tree, which must be marked first.
             return start
         size_bytes, time = 0, Slice(self._ports.engine)
-        scan = self._ports.engine.scan(Space.DATA, start, prefix_end(page_key(key)))
+        scan = self._ports.engine.bulk_scan(Space.DATA, start, prefix_end(page_key(key)))
         for count, (stored_key, encoded) in enumerate(scan, 1):
             page = stored_key[-ID_BYTES:]
             if page in marked and id_of(encoded) != page:

@@ -67,7 +67,7 @@ class LargeKeys(Component):
             self._check_due_ms = now_ms + CHECK_VALID_MS
             await self.check_grown()
             for key in list(self._found):
-                self._check(key)
+                await self._check(key)
                 await pause(self._ports, 0)
         found = []
         for stored_key, summary in self._found.items():
@@ -80,14 +80,15 @@ class LargeKeys(Component):
         grown, self._load.traffic.grown = self._load.traffic.grown, {}
         size_bytes = 0
         for place, name in enumerate(sorted(grown, key=lambda one: -grown[one])):
-            size_bytes += self._check(storage_key(*name))
+            size_bytes += await self._check(storage_key(*name))
             if size_bytes > GROWN_BYTES_MAX:
                 return
             if place % 64 == 63:
                 await pause(self._ports, 0)
 
-    def _check(self, key: bytes) -> int:
+    async def _check(self, key: bytes) -> int:
         """Measure a key again, and return the number of bytes read."""
+        await self._storage.cold_reads.rows(Space.DATA, [key])
         if self._found.pop(key, None) is not None:
             self._floor_bytes = 0
         try:

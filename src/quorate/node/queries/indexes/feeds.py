@@ -32,6 +32,7 @@ from quorate.node.queries.indexes.entries import IndexEntries
 from quorate.node.queries.indexes.feed_list import Feed
 from quorate.node.queries.indexes.messages import FeedAsk, FeedChanged, FeedReply
 from quorate.node.queries.listing.scanner import Scanner
+from quorate.storage.scans import Slice
 
 BUILDING: Final = "the change feed is still listing the bucket's keys; `quorate feed show` shows when it is ready"
 
@@ -81,10 +82,10 @@ class Feeds(Component):
         self._answer_when_applied(member, message, partial(self._ports.transport.send, member))
 
     def _answer_when_applied(self, member: int, question: FeedAsk, reply: Callable[[FeedReply], object]) -> None:
-        def answer(is_applied: bool) -> None:
-            reply(self._answer(member, question) if is_applied else FeedReply(question.id, Status.NOT_READY))
+        def answer(status: Status) -> None:
+            reply(self._answer(member, question) if status == Status.OK else FeedReply(question.id, status))
 
-        self._node.storage.tails.when_applied(question.bucket, answer)
+        self._scanner.when_ready(question.bucket, answer)
 
     def _answer(self, member: int, question: FeedAsk) -> FeedReply:
         node, feed = self._node, self._entries.builds.get(question.feed)
@@ -142,23 +143,24 @@ class Feeds(Component):
         return [build for build in self._entries.builds.values() if isinstance(build, Feed)]
 
     async def _run_timers(self) -> float | None:
-        wait_ms = POLL_MS
+        wait_ms: float = POLL_MS
         for feed in self._feeds():
             if feed.due_ms <= self._ports.clock.wall_ms() and self._may_write(feed):
+                time = Slice(self._ports.engine)
                 try:
-                    count = self._fire(feed)
+                    count = self._fire(feed, time)
                 except StorageError:
                     feed.due_ms = 0
                     raise
+                wait_ms = min(wait_ms, time.rest_ms()) if count else wait_ms
                 await admission(self._ports, self._node.load.background, 1 + count // RECORDS_PER_OPERATION)
-                wait_ms = 0 if count else wait_ms
         return wait_ms if self._feeds() else None
 
     def _may_write(self, feed: Feed) -> bool:
         is_declared = self._entries.builds.get(feed.index.id) is feed
         return is_declared and not self._node.read_only_mode.reason
 
-    def _fire(self, feed: Feed) -> int:
+    def _fire(self, feed: Feed, time: Slice) -> int:
         """Process one batch of the feed's due timers, which report expired keys and delete old entries. Returns the
         number of keys processed. Raises `StorageError`."""
         batch: list[WriteOperation] = []
@@ -170,7 +172,7 @@ class Feeds(Component):
                 keys[key], stored = None, self._ports.engine.get(Space.DATA, key)
                 batch += self._entries.changes([feed], key, stored)
                 size_bytes += len(stored or b"")
-            if size_bytes >= SCAN_CHUNK_BYTES:
+            if size_bytes >= SCAN_CHUNK_BYTES or time.ends_before_row():
                 break
         if batch:
             # `due_ms` must not be later than the earliest timer, and this batch may add earlier ones.

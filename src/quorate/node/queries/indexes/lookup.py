@@ -111,10 +111,14 @@ class Lookup(Component):
             self._answer_when_applied(message, partial(self._ports.transport.send, member))
 
     def _answer_when_applied(self, question: IndexAsk, reply: Callable[[IndexReply], object]) -> None:
-        def answer(is_applied: bool) -> None:
-            reply(self._answer(question) if is_applied else IndexReply(question.id, Status.NOT_READY))
+        ends_ms = self._ports.clock.monotonic_ms() + question.remaining_ms
 
-        self._node.storage.tails.when_applied(question.bucket, answer)
+        def answer(status: Status) -> None:
+            if self._ports.clock.monotonic_ms() > ends_ms:
+                status = Status.OVERLOADED
+            reply(self._answer(question) if status == Status.OK else IndexReply(question.id, status))
+
+        self._scanner.when_ready(question.bucket, answer)
 
     def _answer(self, question: IndexAsk) -> IndexReply:
         build, count = self._entries.builds.get(question.index), self._view.ring.partitions

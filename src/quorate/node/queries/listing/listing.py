@@ -302,18 +302,18 @@ class Listing:
             )
         gather.send(questions)
         if (own := questions.get(node.ports.number)) is not None:
-            node.storage.tails.when_applied(own.bucket, partial(self._scan_here, gather, own))
+            self._scanner.when_ready(own.bucket, partial(self._scan_here, gather, own))
 
-    def _scan_here(self, gather: GatherOperation, message: Scan, is_applied: bool) -> None:
-        own, reply = self._node.ports.number, ScanReply(message.id, Status.NOT_READY, [])
+    def _scan_here(self, gather: GatherOperation, message: Scan, status: Status) -> None:
+        own, scanned = self._node.ports.number, []
         try:
-            if is_applied and own in gather.awaited:
+            if status == Status.OK and own in gather.awaited:
                 scanned = self._scanner.scan(message)
                 self._keep_registers(scanned)
-                reply = ScanReply(message.id, Status.OK, scanned)
         except StorageError:
             self._node.ports.count("scans_failed")
-        gather.on_reply(own, reply)
+            status, scanned = Status.NOT_READY, []
+        gather.on_reply(own, ScanReply(message.id, status, scanned))
 
     def _keep_registers(self, scanned: list[ScannedPartition]) -> None:
         """Save the `conflicts=none` records that this node has just scanned, to serve their values when the peers

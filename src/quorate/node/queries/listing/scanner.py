@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 
 import msgspec
@@ -37,7 +37,7 @@ from quorate.node.queries.listing.messages import (
 from quorate.replica.bucket_ranges import live_records
 from quorate.replica.retries.deduplication import attempts_in_doubt
 from quorate.storage.envelope import unpack
-from quorate.storage.scans import Slice
+from quorate.storage.scans import ScanQueue, Slice
 from quorate.values.expiry.key_epochs import lives
 from quorate.values.registers.registers import is_being_written
 from quorate.values.versions.algebra import resolve_last_write_wins
@@ -84,6 +84,18 @@ class Scanner:
         self._send = node.ports.transport.send
         self._dead = DeadRuns(node.storage.commits)
         self._dead_version = 0
+        self._queue = ScanQueue(node.ports)
+
+    def when_ready(self, bucket: bytes, then: Callable[[Status], None]) -> None:
+        """Call `then(Status.OK)` when a scan would see all accepted writes of `bucket`, and its turn has come."""
+
+        def on_applied(is_applied: bool) -> None:
+            if is_applied:
+                self._queue.run(lambda may_run: then(Status.OK if may_run else Status.OVERLOADED))
+            else:
+                then(Status.NOT_READY)
+
+        self._storage.tails.when_applied(bucket, on_applied)
 
     def scan(self, message: Scan) -> list[ScannedPartition]:
         """List the requested live keys, partition by partition, until the limit or the scan's budget is reached.
@@ -195,13 +207,18 @@ class Scanner:
         )
 
     def on_scan(self, member: int, message: Scan, age_ms: float) -> None:
-        self._storage.tails.when_applied(message.bucket, partial(self._answer, member, message, age_ms))
+        sent_ms = self._node.ports.clock.monotonic_ms() - age_ms
+        self.when_ready(message.bucket, partial(self._answer, member, message, sent_ms))
 
-    def _answer(self, member: int, message: Scan, age_ms: float, is_applied: bool) -> None:
+    def _answer(self, member: int, message: Scan, sent_ms: float, status: Status) -> None:
+        age_ms = self._node.ports.clock.monotonic_ms() - sent_ms
         if not is_current(self._node.parts, member, message, age_ms, _empty_reply):
             return
+        if status != Status.OK:
+            self._send(member, ScanReply(message.id, status, []))
+            return
         scheme = max(self._view.listed(message.bucket), key=lambda view: view.n_max).scheme
-        if not is_applied or any(
+        if any(
             self._node.bootstrap.may_lack_keys(position.partition, scheme)
             or self.abstains(position.partition, message.bucket)
             for position in message.positions

@@ -36,6 +36,7 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.confirmation import known_everywhere
 from quorate.node.common.ring.decisions import RingDecisions
+from quorate.storage.scans import Slice
 
 LOOK_INTERVAL_MS: Final = 1_000
 IDLE_INTERVAL_MS: Final = 30_000
@@ -178,6 +179,7 @@ class VacantBuckets(Component):
             partition, at = number.to_bytes(2, "big"), 0
             while at < len(ranges) and not self._ports.tasks.stopped:
                 start, end = partition + ranges[at][0], partition + last
+                time = Slice(self._ports.engine)
                 key = next(self._ports.engine.scan(Space.DATA, start, end), (end,))[0]
                 if key.startswith(start):
                     found.add(ranges[at][1])
@@ -185,8 +187,8 @@ class VacantBuckets(Component):
                 else:
                     at = _first_that_reaches(key[2:], ranges, at + 1)
                 seeks += 1
-                if seeks % SEEKS_PER_STEP == 0:
-                    await pause(self._ports, 0)
+                if seeks % SEEKS_PER_STEP == 0 or time.rest_ms():
+                    await pause(self._ports, time.rest_ms())
         return found
 
 
