@@ -220,7 +220,11 @@ class RocksDbEngine:
     def data_bytes(self) -> int:
         if self._closed:
             self._refuse()
-        return self._families[Space.DATA].property_int_value(_LIVE_BYTES) or 0
+        measure = self._families[Space.DATA].property_int_value
+        # The estimate covers only table files, and a small store has none. Empty memtables take some space too.
+        has_unflushed = measure("rocksdb.num-entries-active-mem-table") or measure("rocksdb.num-immutable-mem-table")
+        unflushed_bytes = measure("rocksdb.cur-size-all-mem-tables") if has_unflushed else 0
+        return (measure(_LIVE_BYTES) or 0) + (unflushed_bytes or 0)
 
     def free_fraction(self) -> float:
         if self._closed:
