@@ -9,6 +9,7 @@ import ctypes
 import mmap
 import os
 import shutil
+import socket
 import subprocess
 import tempfile
 import time
@@ -76,6 +77,13 @@ class LargeCluster:
             self.nodes[number] = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment
             )
+
+    def await_port(self, number: int) -> None:
+        """Return as soon as a launched node listens for its peers."""
+        while self.nodes[number].poll() is None:
+            with suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", FIRST_PORT + 200 + number)):
+                return
+            time.sleep(0.002)
 
     def start(self, *numbers: int) -> None:
         for number in numbers:

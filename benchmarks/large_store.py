@@ -6,6 +6,7 @@ It needs Linux and `cc`. The store is built once, and kept in `--folder`. Each s
 turn with this installation and the `--other` one. Every read of a table file is delayed by `--read-ms`.
 
     requests   64 clients get, and then overwrite, random keys. Then they get at half of the rate that they reached.
+    ranges     16 clients list five keys each from random places.
     crash      A node starts after `kill -9`, until it has its hash trees.
     repair     A node returns without its last 100 writes, until it has them.
     join       A fourth node joins. The clean-up lasts until the others have removed what they handed over.
@@ -33,10 +34,11 @@ from local_nodes import say
 
 import quorate
 from quorate.base.limits import MIB
+from quorate.node.queries.listing.listing import encode_cursor
 
 CLIENTS = 64
 MISSED_WRITES = 100
-SCENARIOS = ("requests", "crash", "repair", "backup", "export", "join", "idle")
+SCENARIOS = ("requests", "ranges", "crash", "repair", "backup", "export", "join", "idle")
 
 
 class Clients:
@@ -56,26 +58,36 @@ class Clients:
     async def _send(self, node: int, until: asyncio.Task[bool]) -> None:
         reader, writer = await asyncio.open_connection(*address(node).split(":"))
         due = time.perf_counter() + self._random.random() * self._interval_s
+        replies = hiredis.Reader()
         with closing(writer):
             while not until.done():
                 await asyncio.sleep(due - time.perf_counter())
-                key, began = b"%b:%d" % (BUCKET, self._random.randrange(self._keys)), time.perf_counter()
-                writer.write(hiredis.pack_command((b"SET", key, self._value) if self._value else (b"GET", key)))
-                head = await reader.readuntil()
-                if head.startswith(b"$-1"):
-                    raise SystemExit(f"the key {key!r} is missing")
-                if head.startswith(b"$"):
-                    await reader.readexactly(int(head[1:]) + 2)
-                if head.startswith(b"-"):
+                command, began = self._command(self._random.randrange(self._keys)), time.perf_counter()
+                writer.write(hiredis.pack_command(command))
+                while (reply := replies.gets()) is False:
+                    replies.feed(await reader.read(MIB) or sys.exit("a node has closed a connection"))
+                if reply is None:
+                    raise SystemExit(f"the key {command[1]!r} is missing")
+                if isinstance(reply, Exception):
                     self._failed += 1
                 else:
                     self.latencies_ms.append(1000 * (time.perf_counter() - began))
                 due = began + self._interval_s
 
+    def _command(self, number: int) -> tuple[bytes, ...]:
+        key = b"%b:%d" % (BUCKET, number)
+        return (b"SET", key, self._value) if self._value else (b"GET", key)
+
     def summary(self, seconds: float) -> str:
         ordered = sorted(self.latencies_ms) or [float("nan")]
         tails = f"p50 {ordered[len(ordered) // 2]:.1f} ms, p99 {ordered[len(ordered) * 99 // 100]:.1f} ms"
         return f"{len(self.latencies_ms) / seconds:.0f} a second, {tails}, {self._failed} failed"
+
+
+class Ranges(Clients):
+    def _command(self, number: int) -> tuple[bytes, ...]:
+        cursor = encode_cursor(self._random.randrange(256), b"%d" % number)
+        return b"KV.KEYS", BUCKET, b"CURSOR", cursor.encode(), b"LIMIT", b"5"
 
 
 class Scenarios:
@@ -92,6 +104,10 @@ class Scenarios:
         self._measure("overwrites", _after(seconds), Clients(CLIENTS, keys, unlimited, value))
         self._measure("half load", _after(seconds), Clients(CLIENTS, keys, rate / 2))
 
+    def ranges(self) -> None:
+        self._warm_up()
+        self._measure("ranges", _after(self._options.seconds), Ranges(CLIENTS // 4, self._options.keys, float("inf")))
+
     def crash(self) -> None:
         self._write_some()
         self._cluster.stop(3, kill=True)
@@ -107,7 +123,9 @@ class Scenarios:
         cluster.stop(3)
         cluster.directories[3] = cluster.path / "outdated"
         self._warm_up()
+        cluster.disk.delay_us = 0
         cluster.launch(3)
+        cluster.await_port(3)  # The reads of the start belong to the scenario `crash`.
         repairs = ("records_received_in_repair", "records_sent_in_repair", "read_repairs")
         self._measure("repair", lambda: sum(map(cluster.counted, repairs)) >= MISSED_WRITES and cluster.is_ready())
 
