@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
-from ssl import SSLContext
 from time import monotonic
 from types import GenericAlias, UnionType
 from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar, overload
@@ -17,8 +16,8 @@ from quorate.client.asynchronous_indexes import Changes, Index, ask_indexes, pag
 from quorate.client.asynchronous_locks import Lock
 from quorate.client.asynchronous_transactions import Function, run_transaction
 from quorate.client.calls import Calls, document, patiently
-from quorate.client.calls.asynchronous import AsyncCalls
-from quorate.client.options import SEEDS_DEFAULT, connection_options
+from quorate.client.calls.batches import read_all, write_all
+from quorate.client.options import SEEDS_DEFAULT, connection_options, traced
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
 from quorate.client.type_variables import Read, Written
 from quorate.client.typed import codec_of
@@ -27,6 +26,11 @@ from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key, Seconds
 from quorate.client.wire.protocol import Command
 from quorate.dynamo.ring.ring import Ring
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+    from quorate.client.calls.asynchronous import AsyncCalls
 
 T = TypeVar("T")
 KeyT = TypeVar("KeyT", bound=Key)
@@ -208,15 +212,72 @@ class Bucket(Generic[Written, Read]):
     async def get_many(
         self, keys: Iterable[KeyT], r: int | None = None, codec: Codec | None = None, timeout_ms: float | None = None
     ) -> dict[KeyT, Got[Read]]:
-        """Read `keys` concurrently, and return each with the result of its `get`, which is falsy if it is absent.
+        """Read `keys`, and return each with the result of its `get`, which is falsy if it is absent.
 
-        The keys are not read at one instant: use a transaction for that. `timeout_ms` applies to each key.
+        The requests are pipelined in batches, and `timeout_ms` applies to each batch. Raises the first error. The keys
+        are not read at one instant: use a transaction for that.
         """
-        if isinstance(keys, str | bytes):
-            raise CallerError("get_many takes a list of keys; to read one key, use get")
-        wanted = list(keys)
-        found = await self._calls.map(partial(self.get, r=r, codec=codec, timeout_ms=timeout_ms), wanted)
-        return dict(zip(wanted, found, strict=True))
+        reads = {key: commands.get_command(self._name, key, r) for key in _listed(keys, "get")}
+        replies = await read_all(self._calls, list(reads.values()), self._name, timeout_ms)
+        return {key: got_of_reply(reply, codec or self._codec, key) for key, reply in zip(reads, replies, strict=True)}
+
+    async def put_many(
+        self,
+        values: Mapping[KeyT, Written],
+        *,
+        contexts: Mapping[KeyT, Context] | None = None,
+        w: int | None = None,
+        ttl: Seconds | None = None,
+        timeout_ms: float | None = None,
+        strict: bool = False,
+    ) -> dict[KeyT, str | QuorateError]:
+        """Store each of `values` under its key. Return for each key its new context, or the error of its `put`.
+
+        Each key succeeds or fails separately, so check the result. Only an invalid argument raises, and then nothing is
+        written. `contexts` has the `context` of some or all keys. The other arguments work as in `put` and `get_many`.
+        """
+        if not isinstance(values, Mapping):
+            raise CallerError(f"put_many takes a dictionary of keys and values; got a {type(values).__name__}")
+        writes, seen = {}, contexts or {}
+        for key, value in values.items():
+            try:
+                writes[key] = commands.put_command(
+                    self._name, key, value, commands.operation_id(), seen.get(key), w, ttl, None, self._codec, strict
+                )
+            except CallerError as error:
+                raise CallerError(f"nothing was written, because of key {key!r:.100}: {error}") from None
+        return await self._write_many(writes, timeout_ms)
+
+    async def delete_many(
+        self,
+        keys: Iterable[KeyT],
+        *,
+        contexts: Mapping[KeyT, Context] | None = None,
+        w: int | None = None,
+        timeout_ms: float | None = None,
+        strict: bool = False,
+    ) -> dict[KeyT, str | QuorateError]:
+        """Delete `keys`. Return for each key its new context, or the error of its `delete`. See `put_many`."""
+        seen = contexts or {}
+        writes = {
+            key: commands.delete_command(self._name, key, commands.operation_id(), seen.get(key), w, strict)
+            for key in _listed(keys, "delete")
+        }
+        return await self._write_many(writes, timeout_ms)
+
+    async def _write_many(
+        self, writes: dict[KeyT, Command], timeout_ms: float | None
+    ) -> dict[KeyT, str | QuorateError]:
+        replies = await write_all(self._calls, list(writes.values()), self._name, timeout_ms)
+        outcomes: dict[KeyT, str | QuorateError] = {}
+        for (key, command), reply in zip(writes.items(), replies, strict=True):
+            if isinstance(reply, OutcomeUnknown):
+                reply.repeat = partial(self._write, command, key, self._codec)
+            if isinstance(reply, list):
+                outcomes[key] = not_met(command.verb, reply, self._codec, key)
+            else:
+                outcomes[key] = reply.decode("ascii", "replace") if isinstance(reply, bytes) else reply
+        return outcomes
 
     async def contains(self, key: Key, timeout_ms: float | None = None) -> bool:
         """True if `key` holds a value of any type. The value is not transferred."""
@@ -483,6 +544,12 @@ TypedBucket: TypeAlias = Bucket[Written, Written | None]
 """The annotation for the result of `db.bucket(name, type=Cart)` is `TypedBucket[Cart]`."""
 
 
+def _listed(keys: Iterable[KeyT], verb: str) -> Iterable[KeyT]:
+    if isinstance(keys, str | bytes):
+        raise CallerError(f"{verb}_many takes a list of keys; for one key, use {verb}")
+    return keys
+
+
 class Connecting:
     """The result of `connect`. Await it to get a `Client`, or enter it with `async with`."""
 
@@ -516,6 +583,8 @@ def connect(
     region: str | None = None,
     *,
     direct: bool = False,
+    tracing: Any = False,
+    trace_keys: bool = False,
 ) -> Connecting:
     """Connect to a cluster through `seeds` ("host:port,host:port"), of which at least one must answer.
 
@@ -529,9 +598,15 @@ def connect(
     With `ssl=True` or "quorates://host:port", the client uses TLS, and trusts this machine's CAs. For another CA, pass
     `ssl.create_default_context(cafile="ca.pem")`.
 
+    With `tracing=True`, or a `TracerProvider`, each request makes an OpenTelemetry span. Spans contain no values, and
+    keys only with `trace_keys`.
+
     Raises `CallerError` for malformed seeds or a wrong password, and `Unavailable` if no seed answers in time.
     """
+    from quorate.client.calls.asynchronous import AsyncCalls  # noqa: PLC0415 - the synchronous client needs no asyncio
+
     addresses, login, tls = connection_options(seeds, user, password, ssl)
     del seeds, password  # Test runners and error trackers show the variables of a traceback.
     timeout_ms = commands.check_timeout(timeout_ms)
-    return Connecting(partial(AsyncCalls, addresses, login, timeout_ms, tls, region, bool(direct)))
+    make_calls = partial(AsyncCalls, addresses, login, timeout_ms, tls, region, bool(direct))
+    return Connecting(lambda: traced(make_calls(), tracing, trace_keys))

@@ -22,8 +22,6 @@ from quorate.client.policy.pauses import contention_pauses
 from quorate.client.values import Got
 from quorate.client.wire.commands import Key, whole_seconds
 from quorate.dynamo.ring.buckets import TTL_S_MAX
-from quorate.dynamo.versions.version_vectors import writes_after
-from quorate.values.versions.context_tokens import decode_context
 
 _OWN_WRITES_MAX: Final = 4
 """How often a holder retries after finding one of its own writes in the lock that it had believed to have failed."""
@@ -90,7 +88,7 @@ class Lock:
         while True:
             try:
                 await self._write(**condition)
-                token = decode_context(self._context).time
+                token = _time_of(self._context)
                 if token and monotonic() < self._ends_s:
                     self._token = token
                     return token
@@ -158,7 +156,23 @@ class Lock:
         """True if the lock's expiry is the only write since this client's last one, so no other client has held it."""
         if got or not got.context or monotonic() < self._ends_s:
             return False
-        return writes_after(decode_context(got.context).clock, decode_context(self._context).clock) == 1
+        return _writes_between(self._context, got.context) == 1
+
+
+# Decoding a context needs a dozen modules, which a program without locks should not have to import.
+
+
+def _time_of(context: str) -> int:
+    from quorate.values.versions.context_tokens import decode_context  # noqa: PLC0415
+
+    return decode_context(context).time
+
+
+def _writes_between(earlier: str, later: str) -> int:
+    from quorate.dynamo.versions.version_vectors import writes_after  # noqa: PLC0415
+    from quorate.values.versions.context_tokens import decode_context  # noqa: PLC0415
+
+    return writes_after(decode_context(later).clock, decode_context(earlier).clock)
 
 
 def _holder_of(got: Got) -> str:

@@ -101,16 +101,24 @@ def finish(coroutine: Coroutine[Any, Any, T]) -> T:
     try:
         coroutine.send(None)
     except StopIteration as end:
+        if end.value.__class__ is dict:  # `put_many` returns its errors.
+            for outcome in end.value.values():
+                if outcome.__class__ is OutcomeUnknown:
+                    _block_on_retry(outcome)
         return cast(T, end.value)
     except OutcomeUnknown as error:
-        if error.repeat is not None:
-            error.repeat = partial(_repeat, error.repeat)
+        _block_on_retry(error)
         raise
     except RuntimeError as error:
         if str(error) == "coroutine raised StopIteration":  # Python has wrapped the error of the caller's function.
             raise cast(StopIteration, error.__cause__) from None
         raise
     raise AssertionError("the coroutine has awaited something other than `Calls`")
+
+
+def _block_on_retry(error: OutcomeUnknown) -> None:
+    if error.repeat is not None:
+        error.repeat = partial(_repeat, error.repeat)
 
 
 def _repeat(repeat: Callable[[float | None], Any], timeout_ms: float | None) -> Any:

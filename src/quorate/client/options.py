@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 from urllib.parse import unquote
 
 from quorate.base.errors import CallerError
@@ -19,6 +19,7 @@ from quorate.client.wire.credentials import credentials
 if TYPE_CHECKING:
     from ssl import SSLContext
 
+T = TypeVar("T")
 _PORT_DEFAULT: Final = 7401
 _USES_TLS: Final = {"quorate": False, "quorates": True}
 _FORM: Final = "write quorate://user:password@host:port,host:port, or quorates:// for TLS"
@@ -60,6 +61,15 @@ def connection_options(
     if ssl is None or ssl is True:
         return *found, _tls_context(bool(secure), variables)
     return *found, ssl or None
+
+
+def traced(calls: T, tracing: Any, with_keys: bool) -> T:
+    """Return `calls` with OpenTelemetry spans, if `tracing` asks for them."""
+    if not tracing:
+        return calls
+    from quorate.client.calls.traced import TracedCalls  # noqa: PLC0415 - OpenTelemetry is optional
+
+    return cast(T, TracedCalls(calls, tracing, with_keys))
 
 
 def _split_url(text: object) -> tuple[str, str, list[str]]:

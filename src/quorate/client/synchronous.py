@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from functools import partial
-from ssl import SSLContext
 from types import GenericAlias, UnionType
 from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar, overload
 
@@ -20,7 +19,7 @@ from quorate.client import asynchronous_indexes as indexes
 from quorate.client import asynchronous_transactions as transactions
 from quorate.client.blocking import Blocking, blocking, finish, iterating
 from quorate.client.calls.synchronous import SyncCalls
-from quorate.client.options import SEEDS_DEFAULT, connection_options
+from quorate.client.options import SEEDS_DEFAULT, connection_options, traced
 from quorate.client.synchronous_collections import Counter, Map, Set, SortedSet
 from quorate.client.synchronous_collections import Lifetime as Lifetime  # noqa: PLC0414 - releases have had it here
 from quorate.client.synchronous_locks import Lock
@@ -30,6 +29,9 @@ from quorate.client.values import Codec, Got, got_of_reply, not_met
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key, Seconds
 from quorate.client.wire.protocol import Command
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
 
 T = TypeVar("T")
 
@@ -167,6 +169,8 @@ class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
         self._codec = codec
 
     get_many = blocking(aio.Bucket[Written, Read].get_many)
+    put_many = blocking(aio.Bucket[Written, Read].put_many)
+    delete_many = blocking(aio.Bucket.delete_many)
     contains = blocking(aio.Bucket.contains)
     delete = blocking(aio.Bucket.delete)
     update = blocking(aio.Bucket[Written, Read].update)
@@ -275,11 +279,14 @@ def connect(
     region: str | None = None,
     *,
     direct: bool = False,
+    tracing: Any = False,
+    trace_keys: bool = False,
 ) -> Client:
     """Connect to a cluster through `seeds` ("host:port,host:port"), of which at least one must answer."""
     addresses, login, tls = connection_options(seeds, user, password, ssl)
     del seeds, password  # Test runners and error trackers show the variables of a traceback.
     calls = SyncCalls(addresses, login, commands.check_timeout(timeout_ms), tls, region, bool(direct))
+    calls = traced(calls, tracing, trace_keys)
     calls.start()
     return Client(calls)
 

@@ -21,9 +21,9 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX, FIRST_LEVEL, MIGRATING
 from quorate.base.limits import SLOTS
 from quorate.base.ranges import BucketOrAll, Count, Hash, Small, Text
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable, majority
-from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.schemes import TOGETHER, Quorum
 from quorate.dynamo.ring.transition import Side, StagedRing, side_of
+from quorate.dynamo.ring.transition import read_ring as read_ring  # noqa: PLC0414 - nodes import it from here
 from quorate.metadata.bucket_epochs import UNUSED, BucketEpochs
 from quorate.metadata.paxos.protocol import RING_BYTES_MAX, RingValue
 from quorate.metadata.placement.regions import (
@@ -174,15 +174,6 @@ def _quorum_of(properties: BucketProperties, regions: Sequence[str], sizes: Mapp
     if bits & TOGETHER:
         r = w = majority(sum(min(n, sizes[region]) for region in regions_keeping(sizes, regions, n, bits)))
     return Quorum(n, r, w, regions=bits, copied=copied, pinned_to=properties.pin)
-
-
-def read_ring(ring: Ring) -> Ring:
-    """Return a ring with only the members and owners that serve reads now. During a plan, that is one of its sides."""
-    transition = ring.transition if isinstance(ring, StagedRing) else None
-    if transition is None:
-        return ring
-    side = transition.before if transition.reads_before else transition.after
-    return Ring(ring.cluster_id, ring.version, side.members, side.owners, side.further)
 
 
 def quorums(metadata: ClusterMetadata) -> list[Quorum]:

@@ -17,6 +17,7 @@ LONG_FUNCTIONS: frozenset[str] = frozenset()
 """`path::function`."""
 PATIENT_FILES = frozenset(
     {
+        "src/quorate/client/calls/synchronous.py",
         "src/quorate/cli/data/feeds.py",
         "src/quorate/cli/data/indexes.py",
         "src/quorate/adapters/storage/rocksdb_space.py",
@@ -28,7 +29,8 @@ PATIENT_FILES = frozenset(
 )
 """May call `time.sleep`: a start waits, boundedly, for the lock of a process that is just ending; a command that looks
 on at a change of membership asks again now and then, and one with a time limit until that is reached; closing a store
-polls for the end of its flush, because RocksDB's own wait can hang; commands poll a backfill or a change feed."""
+polls for the end of its flush, because RocksDB's own wait can hang; commands poll a backfill or a change feed; the
+synchronous client pauses between retries."""
 
 BANNED_CALLS = frozenset({"asyncio.as_completed", "asyncio.get_event_loop"})
 SLEEPS = frozenset({"time.sleep", "asyncio.sleep"})

@@ -5,15 +5,14 @@ Read `synchronous` first.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, Protocol, TypeVar
+from collections.abc import Awaitable, Sequence
+from typing import Any, Protocol
 
 import msgspec
 
 from quorate.base.errors import PeerError
 from quorate.client.wire.protocol import Command, Reply, Safety
 
-T = TypeVar("T")
 _CLUSTER_TIMEOUT_MIN_MS = 5_000
 
 
@@ -28,13 +27,13 @@ class Calls(Protocol):
         Raises `CallerError`, `Unavailable`, `Overloaded` or `OutcomeUnknown`.
         """
 
+    async def execute_many(self, batch: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
+        """Run a batch of commands concurrently. Return each one's reply, or the error that `execute` would raise."""
+
     def apart(self) -> Calls:
         """Return `Calls` with their own connections and latency estimates, for commands that wait. Close them."""
 
     async def sleep(self, seconds: float) -> None: ...
-
-    async def map(self, call: Callable[[Any], Coroutine[Any, Any, T]], items: Sequence[Any]) -> list[T]:
-        """Return the results of `call` for all `items`, of which a bounded number run concurrently."""
 
     async def close(self) -> None: ...
 

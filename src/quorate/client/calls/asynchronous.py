@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Sequence
 from ssl import SSLContext
 from time import monotonic
-from typing import Any, Final, NoReturn
+from typing import NoReturn
 
 from quorate.base.errors import CallerError, Overloaded, QuorateError, Unavailable
 from quorate.base.limits import (
@@ -33,8 +33,6 @@ from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Router
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, Safety, told_late
-
-_CONCURRENT_CALLS: Final = 256
 
 
 class Session:
@@ -402,11 +400,15 @@ class AsyncCalls:
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    async def map(self, call: Callable[[Any], Coroutine[Any, Any, Any]], items: Sequence[Any]) -> list[Any]:
-        results: list[Any] = []
-        for start in range(0, len(items), _CONCURRENT_CALLS):
-            results += await asyncio.gather(*[call(item) for item in items[start : start + _CONCURRENT_CALLS]])
-        return results
+    async def execute_many(self, batch: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
+        total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
+        return list(await asyncio.gather(*[self._outcome(command, bucket, total_ms) for command in batch]))
+
+    async def _outcome(self, command: Command, bucket: bytes, total_ms: float) -> Reply:
+        try:
+            return await self.execute(command, bucket, total_ms)
+        except QuorateError as error:
+            return error
 
     def _session_here(self) -> Session:
         """Return the session of the running event loop. On first use in a loop, create one with the known ring."""

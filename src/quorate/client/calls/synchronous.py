@@ -6,24 +6,27 @@ used, because it does not run when uWSGI forks.
 
 Each session has a daemon thread for housekeeping, so calls never probe a suspected node. The thread holds only a weak
 reference to the session, and ends when an unclosed client is collected.
+
+Queues, threads and `sleep` are looked up in their modules on each use, because gevent and eventlet may replace them
+after this import, as in a worker of `gunicorn --preload`.
 """
 
 from __future__ import annotations
 
 import contextlib
+import queue
+import threading
+import time
 import weakref
-from collections.abc import Callable, Coroutine, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Sequence
 from functools import partial
 from os import getpid
 from queue import Empty, SimpleQueue
-from threading import Thread
-from time import sleep
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, NoReturn
 
 from quorate.base.errors import CallerError, Overloaded, QuorateError, Unavailable
 from quorate.base.limits import LOGIN_PATIENCE_MS, PROBE_TIMEOUT_MS, TLS_PATIENCE_MS
-from quorate.client.blocking import finish
+from quorate.client.calls.pipelines import Call, run_round
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.sockets import SocketNode, now_ms
 from quorate.client.policy.housekeeping import Timetable, learn_ring
@@ -35,8 +38,6 @@ from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, R
 
 if TYPE_CHECKING:
     from ssl import SSLContext
-
-_CONCURRENT_CALLS = 8
 
 
 class Session:
@@ -53,8 +54,8 @@ class Session:
         self._password = password
         self._tls = tls
         self._timetable = Timetable(now_ms())
-        self._attention: SimpleQueue[None] = SimpleQueue()
-        self._housekeeper: Thread | None = None
+        self._attention: SimpleQueue[None] = queue.SimpleQueue()
+        self._housekeeper: threading.Thread | None = None
 
     def handshake(self) -> Handshake:
         """Return the handshake for a new connection. It includes the cluster's id as soon as the ring is known."""
@@ -64,7 +65,7 @@ class Session:
         if self._attention.empty():
             self._attention.put(None)
         if self._housekeeper is None or not self._housekeeper.is_alive():
-            self._housekeeper = Thread(
+            self._housekeeper = threading.Thread(
                 target=_keep_house, args=(weakref.ref(self), self._attention), name="quorate-client", daemon=True
             )
             # No thread can start while the interpreter shuts down, and calls work without housekeeping.
@@ -116,7 +117,7 @@ class Session:
                     pause_ms = pauses.next_ms(now_ms(), error.retry_after_ms if isinstance(error, Overloaded) else 0)
                     if not pause_ms:
                         raise
-                    sleep(pause_ms / 1000)
+                    time.sleep(pause_ms / 1000)
         finally:
             for node in seeds:
                 node.close()
@@ -126,10 +127,10 @@ class Session:
         began_ms = now_ms()
         regions = self.router.regions
         measured = regions.to_measure(int(began_ms * 1000))
-        answers: SimpleQueue[Reply] = SimpleQueue()
+        answers: SimpleQueue[Reply] = queue.SimpleQueue()
         for node in measured:
             work = partial(self._ask, node, commands.ping_command(), TLS_PATIENCE_MS)
-            Thread(target=lambda work=work: answers.put(work()), name="quorate-region", daemon=True).start()
+            threading.Thread(target=lambda work=work: answers.put(work()), name="quorate-region", daemon=True).start()
         with contextlib.suppress(Empty):
             for _ in measured:
                 if not (wait_ms := regions.patience_ms(now_ms() - began_ms)):
@@ -148,9 +149,9 @@ class Session:
         answer = asked.pop(node, None)
         began_ms = now_ms()
         if answer is None:
-            answer = SimpleQueue()
+            answer = queue.SimpleQueue()
             work = partial(self._ask, node, command, TLS_PATIENCE_MS)
-            Thread(target=lambda: answer.put(work()), name="quorate-seed", daemon=True).start()
+            threading.Thread(target=lambda: answer.put(work()), name="quorate-seed", daemon=True).start()
         with contextlib.suppress(Empty):
             return answer.get(timeout=patience_ms / 1000)
         judges = self.handshake().first_login and node.heard_ms > began_ms
@@ -228,11 +229,7 @@ class SyncCalls:
         return other
 
     async def sleep(self, seconds: float) -> None:
-        sleep(seconds)  # noqa: ASYNC251 - there is no event loop
-
-    async def map(self, call: Callable[[Any], Coroutine[Any, Any, Any]], items: Sequence[Any]) -> list[Any]:
-        with ThreadPoolExecutor(_CONCURRENT_CALLS) as pool:
-            return list(pool.map(lambda item: finish(call(item)), items))
+        time.sleep(seconds)  # noqa: ASYNC251 - there is no event loop
 
     async def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
         return self.run(command, bucket, timeout_ms)
@@ -251,7 +248,7 @@ class SyncCalls:
         while True:
             node, limit_ms = operation.next(now)
             if node is None:
-                sleep(limit_ms / 1000)
+                time.sleep(limit_ms / 1000)
             else:
                 reply = node.exchange(command, limit_ms, session.handshake, operation.remaining_ms(now))
                 if command.accepts(reply):
@@ -262,6 +259,25 @@ class SyncCalls:
             if session.closed:
                 raise operation.abandoned("the client was closed")
             now = now_ms()
+
+    async def execute_many(self, batch: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
+        total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
+        session = self._own_session()
+        if session.closed:
+            return [CallerError("the client is closed; connect again") for _ in batch]
+        session.budget.calls += len(batch)
+        now = now_ms()
+        left = calls = [
+            Call(one, Operation(session.router, session.budget, one, bucket, total_ms, now)) for one in batch
+        ]
+        while not session.closed:
+            run_round(left, session.handshake)
+            if session.router.ring_wanted:
+                session.wake_housekeeping()
+            if not (left := [call for call in left if not call.ended]):
+                break
+            await self.sleep(max(0.0, min(call.due_ms for call in left) - now_ms()) / 1000)
+        return [call.outcome if call.ended else call.operation.abandoned("the client was closed") for call in calls]
 
     def _own_session(self) -> Session:
         """Return this process's session. In a forked child, create a new one first."""

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import os
 import socket
+import threading
 from collections.abc import Callable
-from threading import Thread
 from typing import Any
 
 from quorate.client.wire.protocol import AttemptFailure, FailureKind
@@ -42,7 +42,7 @@ def look_up(host: str, port: int, answer: Callable[[list[Address] | Exception], 
             found = error
         answer(found)
 
-    Thread(target=work, name=f"quorate-look-up-{host}", daemon=True).start()
+    threading.Thread(target=work, name=f"quorate-look-up-{host}", daemon=True).start()
 
 
 def share_ms(remaining_ms: float, others: int) -> float:

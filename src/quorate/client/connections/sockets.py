@@ -1,4 +1,4 @@
-"""Connections of the synchronous client. Each carries one request at a time.
+"""Connections of the synchronous client. Each carries one request, or one batch, at a time.
 
 A signal handler may raise anywhere in a call, and the process may fork at any point of another thread. So there are no
 locks and no counters:
@@ -12,13 +12,15 @@ call's time limit while the node answers other calls.
 
 from __future__ import annotations
 
+import queue
 import select
 import socket
 from collections.abc import Callable
+from importlib.util import module_from_spec
 from math import inf
 from queue import Empty, SimpleQueue
 from time import monotonic
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
 
 import hiredis
@@ -40,17 +42,41 @@ if TYPE_CHECKING:
     from ssl import SSLContext, SSLSocket
 
 _RECEIVE_BYTES = 65_536
+_READ_MS_MIN = 10
+_FAULTS = (OSError, hiredis.ProtocolError, MemoryError)
+
+
+def _unpatched_select() -> Any:
+    """Return a new copy of the module `select`. eventlet removes its `poll`, and gevent's waits for a millisecond."""
+    spec: Any = select.__spec__
+    module = module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+_new_poll: Final = _unpatched_select().poll
 
 
 def now_ms() -> float:
     return monotonic() * 1000.0
 
 
+def _failure_of(error: Exception, timeout_ms: float) -> AttemptFailure:
+    if isinstance(error, TimeoutError):
+        return AttemptFailure(FailureKind.TIMED_OUT, f"no answer within {timeout_ms:.0f} ms")
+    if isinstance(error, OSError):
+        return AttemptFailure(FailureKind.LOST, f"the connection was lost ({error.strerror or error})")
+    return AttemptFailure(FailureKind.MALFORMED, f"the node does not speak RESP as it should: {error}")
+
+
 class Connection:
     def __init__(self, connected: socket.socket) -> None:
         self.socket = connected
+        self.reusable = True
+        """False while a batch lacks replies, and after its failure."""
+        self._failure: AttemptFailure | None = None
         self._reader = hiredis.Reader()
-        self._poll = select.poll()
+        self._poll = _new_poll()
         self._poll.register(connected, select.POLLIN | select.POLLERR | select.POLLHUP)
         self._decrypted = getattr(connected, "pending", None)
         """With TLS, a function that returns the number of decrypted bytes in the buffer, which `poll` does not see."""
@@ -81,13 +107,36 @@ class Connection:
                 replies.append(self._receive(deadline_ms))
             if self._reader.has_data():
                 raise hiredis.ProtocolError("more came than the reply that was asked for")
-        except TimeoutError:
-            replies.append(AttemptFailure(FailureKind.TIMED_OUT, f"no answer within {timeout_ms:.0f} ms"))
+        except _FAULTS as error:
+            replies.append(_failure_of(error, timeout_ms))
+        return replies
+
+    def send(self, payload: bytes, timeout_ms: float) -> None:
+        """Send a batch of commands. `receive_all` reports a failure."""
+        self.reusable = False
+        try:
+            self.socket.settimeout(timeout_ms / 1000)
+            self.socket.sendall(payload)
         except OSError as error:
-            replies.append(AttemptFailure(FailureKind.LOST, f"the connection was lost ({error.strerror or error})"))
-        except (hiredis.ProtocolError, MemoryError) as error:
-            message = f"the node does not speak RESP as it should: {error}"
-            replies.append(AttemptFailure(FailureKind.MALFORMED, message))
+            self._failure = _failure_of(error, timeout_ms)
+
+    def receive_all(self, count: int, sent_ms: float, timeout_ms: float) -> list[Reply]:
+        """Return a reply or an `AttemptFailure` for each of `count` commands. Each reply restarts the time limit."""
+        if self._failure is not None:
+            return [self._failure] * count
+        replies: list[Reply] = []
+        # The client may have spent the time on another node, while these replies have arrived.
+        deadline_ms = max(sent_ms + timeout_ms, now_ms() + _READ_MS_MIN)
+        try:
+            while len(replies) < count:
+                replies.append(self._receive(deadline_ms))
+                deadline_ms = now_ms() + timeout_ms
+            if self._reader.has_data():
+                replies.clear()
+                raise hiredis.ProtocolError("more came than the replies that were asked for")
+            self.reusable = True
+        except _FAULTS as error:
+            replies += [_failure_of(error, timeout_ms)] * (count - len(replies))
         return replies
 
     def _receive(self, deadline_ms: float) -> Reply:
@@ -113,12 +162,12 @@ class SocketNode(Node):
 
     def __init__(self, address: str) -> None:
         super().__init__(address)
-        self._idle: SimpleQueue[Connection | None] = SimpleQueue()
+        self._idle: SimpleQueue[Connection | None] = queue.SimpleQueue()
         """The idle connections. A None in the queue wakes a waiting thread, because it may now open a new
         connection."""
         self._sockets: WeakSet[socket.socket] = WeakSet()
         """All open sockets to this node, whether idle or in use."""
-        self._unfinished: SimpleQueue[SSLSocket] = SimpleQueue()
+        self._unfinished: SimpleQueue[SSLSocket] = queue.SimpleQueue()
         """Sockets whose TLS handshake timed out, and which the next call continues."""
         self._closed = False
         self._way_ms = 0.0
@@ -134,6 +183,32 @@ class SocketNode(Node):
         `new_handshake` is called if a new connection is needed. Connecting to a distant node may exceed `attempt_ms`,
         up to `remaining_ms`.
         """
+        taken = self.take(command, attempt_ms, new_handshake, remaining_ms)
+        if isinstance(taken, AttemptFailure):
+            return taken
+        connection, started_ms, deadline_ms = taken
+        now = now_ms()
+        remaining_ms = deadline_ms - now
+        if remaining_ms <= 0:
+            self._put_back(connection)
+            return AttemptFailure(FailureKind.NOT_SENT, f"{attempt_ms:.0f} ms had passed once it was connected")
+        try:
+            reply = connection.exchange(command.payload(remaining_ms, now, self.distance_ms), remaining_ms)
+        except BaseException:
+            self._drop(connection.socket)
+            raise
+        if isinstance(reply, AttemptFailure) or told_late(reply):
+            self._drop(connection.socket)
+        else:
+            self.heard_ms = now_ms()
+            self.observe(self.heard_ms - started_ms)
+            self._put_back(connection)
+        return reply
+
+    def take(
+        self, command: Command, attempt_ms: float, new_handshake: Callable[[], Handshake], remaining_ms: float
+    ) -> tuple[Connection, float, float] | AttemptFailure:
+        """Return a connection for one attempt, with the attempt's start and deadline. See `exchange`."""
         asked_ms = now_ms()
         try:
             idle = self._idle_connection(asked_ms + attempt_ms)
@@ -157,23 +232,14 @@ class SocketNode(Node):
         if isinstance(connection, AttemptFailure):
             return connection
         self._count()
-        now = now_ms()
-        remaining_ms = deadline_ms - now
-        if remaining_ms <= 0:
+        return connection, started_ms, deadline_ms
+
+    def give_back(self, connection: Connection) -> None:
+        """Release a connection that was taken for a batch."""
+        if connection.reusable:
             self._put_back(connection)
-            return AttemptFailure(FailureKind.NOT_SENT, f"{attempt_ms:.0f} ms had passed once it was connected")
-        try:
-            reply = connection.exchange(command.payload(remaining_ms, now, self.distance_ms), remaining_ms)
-        except BaseException:
-            self._drop(connection.socket)
-            raise
-        if isinstance(reply, AttemptFailure) or told_late(reply):
-            self._drop(connection.socket)
         else:
-            self.heard_ms = now_ms()
-            self.observe(self.heard_ms - started_ms)
-            self._put_back(connection)
-        return reply
+            self._drop(connection.socket)
 
     def _note_wait(self, command: Command, since_ms: float) -> None:
         """Exclude the wait for a free connection from the call's time limit, provided that the node is answering
@@ -319,7 +385,7 @@ class SocketNode(Node):
         """Resolve the node's name, and return a socket that is connected to one of its addresses."""
         addresses = numeric(self.host, self.port)
         if not addresses:
-            answers: SimpleQueue[list[Address] | Exception] = SimpleQueue()
+            answers: SimpleQueue[list[Address] | Exception] = queue.SimpleQueue()
             look_up(self.host, self.port, answers.put)
             found = answers.get(timeout=max(0.0, deadline_ms - now_ms()) / 1000)
             if isinstance(found, Exception):

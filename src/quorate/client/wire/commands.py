@@ -31,7 +31,7 @@ from quorate.client.wire.protocol import NO_SLOT, Command, Safety, encode, optio
 from quorate.client.wire.ring_reply import Placement, RingReply
 from quorate.dynamo.ring.buckets import FOLLOW, TTL_S_MAX
 from quorate.dynamo.ring.ring import Ring
-from quorate.metadata.contents import read_ring
+from quorate.dynamo.ring.transition import read_ring
 from quorate.metadata.placement.regions import owners_by_region
 from quorate.net.address import split_address
 

@@ -108,3 +108,12 @@ def staged(ring: Ring) -> StagedRing:
 def _only(side: Side, other: Side) -> list[int]:
     there = {member.number: True for member in other.members}
     return sorted(member.number for member in side.members if member.number not in there)
+
+
+def read_ring(ring: Ring) -> Ring:
+    """Return a ring with only the members and owners that serve reads now. During a plan, that is one of its sides."""
+    transition = ring.transition if isinstance(ring, StagedRing) else None
+    if transition is None:
+        return ring
+    side = transition.before if transition.reads_before else transition.after
+    return Ring(ring.cluster_id, ring.version, side.members, side.owners, side.further)

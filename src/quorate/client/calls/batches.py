@@ -1,0 +1,56 @@
+"""Splits the commands of `get_many`, `put_many` and `delete_many` into batches, which run one after the other."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from quorate.base.errors import OutcomeUnknown, QuorateError, Unavailable
+from quorate.client.calls import Calls
+from quorate.client.wire.protocol import Command, Reply
+
+_BATCH_COMMANDS_MAX: Final = 100
+"""A node runs this many requests of one connection at a time (`PIPELINE_REQUESTS_MAX`), within their time limit."""
+_BATCH_BYTES_MAX: Final = 128 * 1024
+"""A batch fits the sockets' buffers. Otherwise client and node could each wait for the other to read."""
+
+
+async def read_all(calls: Calls, commands: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
+    """Return the reply to each command, or raise the first error."""
+    replies: list[Reply] = []
+    for batch in _batches(commands):
+        for reply in await calls.execute_many(batch, bucket, timeout_ms):
+            if isinstance(reply, QuorateError):
+                raise reply
+            replies.append(reply)
+    return replies
+
+
+async def write_all(calls: Calls, commands: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
+    """Return the reply to each command, or its error.
+
+    After a batch's worth of consecutive failures, the rest is not sent. An outage would cost each batch its time limit.
+    """
+    outcomes: list[Reply] = []
+    failures = 0
+    for batch in _batches(commands):
+        if failures >= _BATCH_COMMANDS_MAX:
+            reason = f"{batch[0].verb} was not sent, because the {failures} keys before it failed: {outcomes[-1]}"
+            return outcomes + [Unavailable(reason) for _ in commands[len(outcomes) :]]
+        for outcome in await calls.execute_many(batch, bucket, timeout_ms):
+            failures = failures + 1 if isinstance(outcome, Unavailable | OutcomeUnknown) else 0
+            outcomes.append(outcome)
+    return outcomes
+
+
+def _batches(commands: Sequence[Command]) -> Iterator[list[Command]]:
+    batch: list[Command] = []
+    size = 0
+    for command in commands:
+        size += len(command.head)
+        if batch and (len(batch) == _BATCH_COMMANDS_MAX or size > _BATCH_BYTES_MAX):
+            yield batch
+            batch, size = [], len(command.head)
+        batch.append(command)
+    if batch:
+        yield batch

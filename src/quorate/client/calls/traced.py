@@ -1,0 +1,88 @@
+"""OpenTelemetry spans for the requests of both clients. Only `connect(tracing=…)` imports this module.
+
+A span covers a request with all its retries, or one batch of requests. It has the attributes that the semantic
+conventions define for databases. It records only the class of an error, because a message can quote a key or a value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+from quorate import __version__
+from quorate.base.errors import CallerError, QuorateError
+from quorate.base.keyspace import split_name
+from quorate.client.wire.protocol import NO_SLOT, Command, Reply
+
+try:
+    from opentelemetry import trace
+except ImportError:
+    raise CallerError("tracing needs OpenTelemetry: pip install 'quorate[otel]'") from None
+
+
+class TracedCalls:
+    """Adds spans to `SyncCalls` or `AsyncCalls`."""
+
+    def __init__(self, calls: Any, provider: Any, with_keys: bool) -> None:
+        if provider is not True and not hasattr(provider, "get_tracer"):
+            raise CallerError(f"tracing is True or a TracerProvider; got a {type(provider).__name__}")
+        self._tracer = trace.get_tracer("quorate", __version__, None if provider is True else provider)
+        self._calls = calls
+        self._with_keys = with_keys
+        self.timeout_ms = calls.timeout_ms
+        self.start, self.close, self.sleep, self.apart = calls.start, calls.close, calls.sleep, calls.apart
+
+    def __reduce__(self) -> Any:
+        return self._calls.__reduce__()
+
+    def run(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
+        with self._span([command], bucket):
+            return self._calls.run(command, bucket, timeout_ms)
+
+    async def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
+        with self._span([command], bucket):
+            return await self._calls.execute(command, bucket, timeout_ms)
+
+    async def execute_many(self, batch: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
+        with self._span(batch, bucket) as span:
+            outcomes: list[Reply] = await self._calls.execute_many(batch, bucket, timeout_ms)
+            if error := next((one for one in outcomes if isinstance(one, QuorateError)), None):
+                _mark_failed(span, error)
+            return outcomes
+
+    @contextmanager
+    def _span(self, commands: Sequence[Command], bucket: bytes) -> Iterator[trace.Span]:
+        verb, name = _argument(commands[0], 0).decode(), bucket.decode("utf-8", "replace")
+        attributes: dict[str, Any] = {"db.system.name": "quorate", "db.operation.name": verb}
+        if name:
+            attributes["db.collection.name"] = name
+        if len(commands) > 1:
+            attributes["db.operation.batch.size"] = len(commands)
+        if self._with_keys and commands[0].slot != NO_SLOT and verb != "KV.TRANSACT":
+            attributes["quorate.keys"] = [
+                split_name(_argument(one, 1))[1].decode("utf-8", "replace") for one in commands
+            ]
+        span = self._tracer.start_span(f"{verb} {name}".strip(), kind=trace.SpanKind.CLIENT, attributes=attributes)
+        try:
+            yield span
+        except Exception as error:
+            _mark_failed(span, error)
+            raise
+        finally:
+            span.end()
+
+
+def _mark_failed(span: trace.Span, error: Exception) -> None:
+    span.set_attribute("error.type", type(error).__name__)
+    span.set_status(trace.StatusCode.ERROR)
+
+
+def _argument(command: Command, number: int) -> bytes:
+    """Return a part of an encoded command. Its name has the number 0."""
+    head = command.head
+    start = end = head.index(b"\r\n")
+    for _ in range(number + 1):
+        start = head.index(b"\r\n", end + 2) + 2
+        end = start + int(head[end + 3 : start - 2])
+    return head[start:end]

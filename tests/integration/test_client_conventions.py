@@ -1,0 +1,101 @@
+"""The Python clients with OpenTelemetry, gevent and eventlet, on a real node."""
+
+import asyncio
+import os
+import subprocess
+import sys
+
+import pytest
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+import quorate
+from tests.conftest import PATIENT_TIMEOUT_MS
+from tests.unit.client_flavours import connected
+
+pytestmark = pytest.mark.integration
+
+
+@pytest.mark.parametrize("flavour", ["sync", "async"])
+@pytest.mark.parametrize("with_keys", [False, True])
+def test_spans_have_no_values_and_keys_only_on_request(shared_node, flavour, with_keys):
+    provider, exporter = TracerProvider(), InMemorySpanExporter()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+
+    async def main():
+        options = {"tracing": provider, "trace_keys": with_keys, "timeout_ms": PATIENT_TIMEOUT_MS}
+        async with connected(flavour, shared_node.address(1), **options) as db:
+            with provider.get_tracer("application").start_as_current_span("checkout"):
+                await db.bucket("b").put("ann\r\n", "private")
+                await db.bucket("b").get_many(["ann\r\n", "bob"])
+                await db.bucket("b").ttl("bob")
+                await db.status()
+                with pytest.raises(quorate.CallerError):
+                    await db.bucket("b").put("bob", "private", if_absent=True)
+
+    asyncio.run(main())
+    *spans, parent = exporter.get_finished_spans()
+    assert [span.name for span in spans] == ["KV.PUT b", "KV.GET b", "PTTL b", "KV.STATUS", "KV.PUT b"]
+    assert {span.parent.span_id for span in spans} == {parent.context.span_id}
+    assert [span.status.is_ok for span in spans] == [True] * 4 + [False]
+    assert (spans[1].attributes["db.operation.batch.size"], spans[4].attributes["error.type"]) == (2, "CallerError")
+    exported = "".join(span.to_json() for span in spans)
+    assert "private" not in exported and ("bob" in exported) == with_keys
+    assert spans[1].attributes.get("quorate.keys") == (("ann\r\n", "bob") if with_keys else None)
+
+
+PATCHES = {
+    "gevent": "from gevent import monkey, spawn, Timeout; monkey.patch_all(); join = lambda task: task.get()",
+    "eventlet": "from eventlet import monkey_patch, spawn, Timeout; monkey_patch(); join = lambda task: task.wait()",
+}
+CONNECT = f"import quorate; db = quorate.connect(timeout_ms={PATIENT_TIMEOUT_MS})"
+FORK = "import os\nif os.fork(): os._exit(os.waitstatus_to_exitcode(os.wait()[1]))"
+GREEN_WORK = """
+import os, signal, sys, time
+bucket = db.bucket("green")
+
+def work(number):
+    values = {f"{number}:{key}": number for key in "abc"}
+    assert all(isinstance(outcome, str) for outcome in bucket.put_many(values).values())
+    assert {key: got.value for key, got in bucket.get_many(values).items()} == values
+    return bucket.update(f"{number}:a", lambda old: old + 1)
+
+assert [join(task) for task in [spawn(work, number) for number in range(100)]] == [*range(1, 101)]
+
+# The node stays stopped unless a waiting call lets other green threads run.
+os.kill(int(sys.argv[1]), signal.SIGSTOP)
+with Timeout(0.05, False):
+    bucket.get_many(["0:a", "1:a"])
+    raise AssertionError("a stopped node has answered")
+waiting = spawn(bucket.get, "2:a")
+began = time.monotonic()
+for _ in range(50):
+    time.sleep(0.01)
+assert time.monotonic() - began < 10, "the client's housekeeping blocks the process"
+os.kill(int(sys.argv[1]), signal.SIGCONT)
+assert join(waiting).value == 3
+assert [bucket.get(f"{number}:b").value for number in range(100)] == [*range(100)]
+db.close()
+"""
+
+
+@pytest.mark.parametrize("library", PATCHES)
+@pytest.mark.parametrize("preloaded", [False, True])
+def test_green_threads_share_a_client(shared_node, library, preloaded):
+    steps = [CONNECT, FORK, PATCHES[library]] if preloaded else [PATCHES[library], CONNECT]
+    command = [sys.executable, "-c", "\n".join([*steps, GREEN_WORK]), str(shared_node.node(1).pid)]
+    variables = {**os.environ, "QUORATE_NODE": f"localhost:{shared_node.port(1)}"}
+    try:
+        done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=120, check=False)
+    finally:
+        shared_node.node(1).cont()
+    assert done.returncode == 0 and "Traceback" not in done.stderr, done.stderr
+
+
+def test_the_synchronous_client_loads_no_module_that_it_does_not_need(shared_node):
+    program = (
+        f"import sys, quorate; quorate.connect({shared_node.address(1)!r}, timeout_ms=10_000); print(*sys.modules)"
+    )
+    loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
+    assert not {"asyncio", "ssl", "logging", "pydantic", "opentelemetry", "quorate.metadata.contents"} & {*loaded}

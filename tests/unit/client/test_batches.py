@@ -1,0 +1,81 @@
+"""Batches of both clients against a scripted cluster, whose nodes fail."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from quorate import CallerError, OutcomeUnknown, Unavailable
+from tests.unit.client_fakes import CLOSE, HANG, FakeCluster, options
+from tests.unit.client_flavours import PATIENT_MS, connected
+
+VALUES = {f"k{number}": number for number in range(30)}
+
+
+@pytest.fixture(params=["sync", "async"])
+def play(request):
+    def run(scenario, nodes):
+        async def main(cluster):
+            async with connected(request.param, cluster.seeds, timeout_ms=PATIENT_MS) as db:
+                await scenario(db.bucket("b"), cluster, request.param)
+
+        with FakeCluster(nodes) as cluster:
+            asyncio.run(main(cluster))
+
+    return run
+
+
+def test_requests_are_sent_before_any_reply_has_arrived(play):
+    async def scenario(bucket, cluster, _):
+        held = []
+
+        def answer_all_at_the_end(arguments):
+            if arguments[0] != b"KV.GET":
+                return None
+            held.append(cluster.answer(arguments))
+            return b"".join(held) if len(held) == len(VALUES) else HANG
+
+        await bucket.put_many(VALUES)
+        cluster.nodes[0].script = answer_all_at_the_end
+        assert {key: got.value for key, got in (await bucket.get_many(VALUES)).items()} == VALUES
+
+    play(scenario, 1)
+
+
+@pytest.mark.parametrize("fault", [CLOSE, HANG, b"-UNKNOWN no quorum\r\n", b"-OVERLOADED retry-after-ms=1\r\n"])
+def test_other_nodes_get_the_writes_of_a_failed_one_with_the_same_ids(play, fault):
+    async def scenario(bucket, cluster, _):
+        cluster.nodes[1].script = lambda arguments: fault if arguments[0] == b"KV.PUT" else None
+        outcomes = await bucket.put_many(VALUES, timeout_ms=800)
+        assert {type(outcome) for outcome in outcomes.values()} == {str}
+        assert cluster.nodes[1].sent(b"KV.PUT")
+        assert len({(put[1], options(put, 3)[b"OP"]) for put in cluster.sent(b"KV.PUT")}) == len(VALUES)
+        assert {key: got.value for key, got in (await bucket.get_many(VALUES)).items()} == VALUES
+
+    play(scenario, 4)
+
+
+def test_an_unknown_outcome_is_reported_and_can_be_retried(play):
+    async def scenario(bucket, cluster, flavour):
+        errors = {b"b:k1": b"-UNKNOWN no quorum\r\n", b"b:k2": b"-ERR refused\r\n"}
+        cluster.nodes[0].script = lambda arguments: errors.get(arguments[1]) if arguments[1:] else None
+        outcomes = await bucket.put_many(VALUES, timeout_ms=150)
+        assert [type(outcome) for outcome in outcomes.values()] == [str, OutcomeUnknown, CallerError, *[str] * 27]
+        with pytest.raises(CallerError):
+            await bucket.get_many(["k0", "k2"])
+        errors.clear()
+        retried = outcomes["k1"].retry(PATIENT_MS)
+        assert isinstance(retried if flavour == "sync" else await retried, str)
+        assert len({options(put, 3)[b"OP"] for put in cluster.sent(b"KV.PUT") if put[1] == b"b:k1"}) == 1
+
+    play(scenario, 1)
+
+
+def test_an_outage_ends_a_long_call_after_one_batch(play):
+    async def scenario(bucket, cluster, _):
+        cluster.nodes[0].script = lambda arguments: HANG if arguments[0] == b"KV.DEL" else None
+        outcomes = await bucket.delete_many(map(str, range(1000)), timeout_ms=100)
+        assert Counter(map(type, outcomes.values())) == {OutcomeUnknown: 100, Unavailable: 900}
+        assert len({delete[1] for delete in cluster.sent(b"KV.DEL")}) <= 100
+
+    play(scenario, 1)
