@@ -69,22 +69,24 @@ _REQUESTS: Final = (
      f"Further commands wait in the socket. Each {limits.PIPELINE_REQUEST_ARGUMENTS} arguments count as a request."),
     ("Commands behind a blocked pop", _size(limits.BLOCKED_INPUT_BYTES_MAX), "The node disconnects the client."),
     ("Transaction", f"{limits.TRANSACTION_COMMANDS_MAX:,} commands and {_size(limits.TRANSACTION_BYTES_MAX)}", ""),
-    ("Keys of a `conflicts=none` transaction or script", f"{limits.ISOLATED_KEYS_MAX:,}",
-     f"Their values have at most {_size(limits.COMMAND_BYTES_MAX)}, the names of those that it writes "
-     f"{_size(limits.COMMIT_NAMES_BYTES_MAX)}. Also limits the keys of a pop, such as `ZMPOP`."),
+    ("Keys of a `conflicts=none` transaction or script", f"{limits.TRANSACTION_KEYS_MAX_DEFAULT:,}",
+     f"Set by `transaction_keys_max`; {limits.ISOLATED_KEYS_MAX:,} in Python and over HTTP. Their values have at most "
+     f"{_size(limits.TRANSACTION_BYTES_MAX)} (`transaction_bytes_max`), the names of those that it writes "
+     f"{_size(limits.COMMIT_NAMES_BYTES_MAX)}. Also limits `MSET` and pops."),
     ("Replies of such a transaction", _size(limits.TRANSACTION_REPLIES_BYTES_MAX), ""),
-    ("Keys of an atomic `MSET`, `DEL` or read", f"{limits.ISOLATED_KEYS_MAX:,}",
-     f"With more, `MSET` is refused, and the others go key by key. From {limits.ATOMIC_COMMAND_KEYS_MAX + 1:,} keys, "
-     "contention can have the same effect."),
+    ("Keys of an atomic `DEL` or read", f"{limits.ISOLATED_KEYS_MAX:,}",
+     f"With more, they go key by key. From {limits.ATOMIC_COMMAND_KEYS_MAX + 1:,} keys, contention can have the same "
+     "effect, and can refuse an `MSET`."),
     ("Attempts of a contended transaction or script",
      f"{limits.ISOLATED_ATTEMPTS_MAX}, within {_time(limits.ISOLATED_MS_MAX)}", ""),
     ("Watched keys", f"{limits.WATCHED_KEYS_MAX:,} per client", ""),
     ("Script in one go", f"{_time(limits.SCRIPT_TIME_MS_MAX)} and {limits.SCRIPT_INSTRUCTIONS_MAX:,} instructions",
      f"Processor time. Its commands get another {_time(limits.SCRIPT_COMMANDS_MS_MAX)}."),
-    ("Long script", f"{_time(limits.LONG_SCRIPT_MS_MAX)}, and the commands of a transaction",
-     f"It pauses for other requests, and fails at this limit. At most {limits.LONG_SCRIPTS_MAX} run on a node."),
+    ("Long script", f"{_time(limits.LONG_SCRIPT_MS_MAX)} and {limits.SCRIPT_COMMANDS_MAX:,} commands",
+     f"Each key, argument, and element of its longest reply adds {_time(limits.LONG_SCRIPT_MS_PER_ITEM)}, up to "
+     f"{_time(limits.LONG_SCRIPT_MS_CEILING)}. At most {limits.LONG_SCRIPTS_MAX} run on a node."),
     ("Script memory", _size(limits.SCRIPT_MEMORY_BYTES_MAX),
-     f"{_size(limits.SCRIPT_DATA_BYTES_MAX)} for its arguments, and for each reply."),
+     "It grows with the arguments or the longest reply, which `transaction_bytes_max` limits."),
     ("Script loading", _time(limits.SCRIPT_LOAD_MS_MAX), "Processor time to compile it, and again for its arguments."),
     ("Cached scripts", f"{limits.SCRIPTS_MAX:,}, and {_size(limits.SCRIPTS_BYTES_MAX)} together",
      "The least recently used is dropped."),

@@ -145,7 +145,12 @@ CONTENDED_MS: Final = 1_000
 CONTENDED_KEYS_MAX: Final = 10_000
 """How many contended keys a node remembers. Above this number, it forgets them all."""
 ISOLATED_KEYS_MAX: Final = 10_000
-"""The most keys that one transaction or script may use."""
+"""The most keys of an atomic DEL or read, and of a transaction over HTTP or in Python."""
+TRANSACTION_KEYS_MAX_DEFAULT: Final = 100_000
+"""The most keys that one `MULTI`, script or MSET may use, unless `transaction_keys_max` is set."""
+TRANSACTION_KEYS_CEILING: Final = 250_000
+TRANSACTION_BYTES_CEILING: Final = 128 * MIB
+"""The largest `transaction_keys_max` and `transaction_bytes_max` that an operator may configure."""
 ONE_ROUND_KEYS_MAX: Final = 256
 """A transaction within one replica group commits in one round if it uses at most this many keys."""
 ONE_ROUND_WRITES_BYTES_MAX: Final = 1 * MIB
@@ -166,11 +171,13 @@ INTENT_WAIT_MS_MAX: Final = 1_500
 """The upper bound to which `TRANSACTION_LOCK_MS` and `INTENT_PATIENCE_MS` can grow."""
 COMMIT_MS_MAX: Final = 30_000
 """A transaction must prepare all its keys within this time, or it does not commit. Tombstones live far longer."""
+COMMIT_MS_PER_KEY: Final = 3
+"""What each key of a large transaction adds to `COMMIT_MS_MAX` and `COMMIT_RECORD_KEPT_MS`."""
 COMMIT_RECORD_KEPT_MS: Final = 20_000
 """For this long, other nodes leave a transaction's commit record in place: its coordinator may still read it."""
 COMMIT_RECORDS_MAX: Final = 1_024
 """How many transactions' commit records one key may hold (`values.transactions.protocol`)."""
-COMMIT_NAMES_BYTES_MAX: Final = 4 * MIB
+COMMIT_NAMES_BYTES_MAX: Final = 12 * MIB
 """The maximum total size of the key names that one transaction writes, because its commit record lists them all."""
 WATCHED_KEYS_MAX: Final = 1_024
 """The most keys that one client may WATCH."""
@@ -188,6 +195,10 @@ SCRIPT_LOAD_MS_MAX: Final = 500
 """Processor time to compile a script."""
 LONG_SCRIPT_MS_MAX: Final = 5_000
 """A long Lua script is stopped once the node has used this much processor time since the script began."""
+LONG_SCRIPT_MS_PER_ITEM: Final = 1
+"""What each key that a script uses, each of its arguments, and each element of its longest reply adds to that time."""
+LONG_SCRIPT_MS_CEILING: Final = 120_000
+SCRIPT_COMMANDS_MAX: Final = 1_000_000
 LONG_SCRIPTS_MAX: Final = 4
 """How many long Lua scripts a node interleaves with other requests at the same time. Each has its own Lua state."""
 SCRIPT_MEMORY_BYTES_MAX: Final = 32 * MIB

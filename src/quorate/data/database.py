@@ -16,6 +16,10 @@ from quorate.data.waiting import Lines
 from quorate.interface.store import KeyStore
 
 
+class TransactionTooLarge(CallerError):
+    """A transaction exceeds one of the node's limits."""
+
+
 class Database:
     """A node's store, with the ports and caches that operations need. `random` returns a float in [0, 1)."""
 
@@ -34,6 +38,7 @@ class Database:
         self.random = random
         self.memory = memory or ClientMemory(clock)
         self.value_bytes_max = value_bytes_max
+        self.limit_transactions(limits.TRANSACTION_KEYS_MAX_DEFAULT, limits.TRANSACTION_BYTES_MAX)
         self.taken: dict[Key, frozenset[bytes]] = {}
         """For each key, the members that this node's pops are removing right now."""
         self.locks = KeyLocks()
@@ -47,6 +52,25 @@ class Database:
         """For each of their keys, the latest small batch among those."""
         self.workspaces = 0
         """The number of workspaces created so far, which gives each a unique id."""
+
+    def limit_transactions(self, keys_max: int, bytes_max: int) -> None:
+        self.transaction_keys_max, self.transaction_bytes_max = keys_max, bytes_max
+
+    def check_key_count(self, count: int) -> None:
+        """Raise `TransactionTooLarge` if a transaction may not use this many keys."""
+        if count > self.transaction_keys_max:
+            raise TransactionTooLarge(
+                f"a script or transaction uses at most {self.transaction_keys_max} keys, so nothing was changed. "
+                "Split it, or raise transaction_keys_max"
+            )
+
+    def check_transaction_bytes(self, size_bytes: int, verb: str) -> None:
+        """Raise `TransactionTooLarge` if a transaction may not read or write this much."""
+        if size_bytes > self.transaction_bytes_max:
+            raise TransactionTooLarge(
+                f"a script or transaction {verb} at most {self.transaction_bytes_max} bytes, so nothing was changed. "
+                "Split it, or raise transaction_bytes_max"
+            )
 
     def check_value(self, value: bytes) -> None:
         """Raise `CallerError` if a string is too large."""

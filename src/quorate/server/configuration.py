@@ -21,6 +21,7 @@ import msgspec
 
 from quorate.base.errors import StartupError
 from quorate.base.limits import (
+    ATOMIC_COMMAND_KEYS_MAX,
     CLOCK_SKEW_MAX_MS,
     KIB,
     MEMBER_WEIGHT_MAX,
@@ -29,6 +30,10 @@ from quorate.base.limits import (
     REQUEST_TIMEOUT_DEFAULT_MS,
     REQUEST_TIMEOUT_MAX_MS,
     SLOTS,
+    TRANSACTION_BYTES_CEILING,
+    TRANSACTION_BYTES_MAX,
+    TRANSACTION_KEYS_CEILING,
+    TRANSACTION_KEYS_MAX_DEFAULT,
     TRANSFER_PERCENT_DEFAULT,
     TRANSFER_PERCENT_MIN,
     VALUE_BYTES_CEILING,
@@ -151,6 +156,11 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     """The master's name for Redis Sentinel clients, the same on all nodes."""
     value_bytes_max: int = VALUE_BYTES_MAX_DEFAULT
     """Largest value that the node accepts, in bytes."""
+    transaction_keys_max: int = TRANSACTION_KEYS_MAX_DEFAULT
+    """Most keys of `conflicts=none` buckets that one `MULTI`, script or `MSET` may use, from 1000 to 250000."""
+    transaction_bytes_max: int = TRANSACTION_BYTES_MAX
+    """Most bytes that one `MULTI` or script may find in those keys, and that a script may write as strings, from 1 to
+    128 MiB."""
     clock_skew_max_ms: int = CLOCK_SKEW_MAX_MS
     """Difference between clocks that the node tolerates, in milliseconds. A node that is further from most hosts
     stops serving."""
@@ -324,6 +334,8 @@ def check_configuration(configuration: NodeConfiguration) -> None:
     _check_labels(configuration)
     for name, least, most in (
         ("value_bytes_max", KIB, VALUE_BYTES_CEILING),
+        ("transaction_keys_max", ATOMIC_COMMAND_KEYS_MAX, TRANSACTION_KEYS_CEILING),
+        ("transaction_bytes_max", MIB, TRANSACTION_BYTES_CEILING),
         ("request_timeout_ms", REQUEST_TIMEOUT_DEFAULT_MS, REQUEST_TIMEOUT_SETTING_MAX_MS),
         ("transfer_percent", TRANSFER_PERCENT_MIN, 100),
     ):

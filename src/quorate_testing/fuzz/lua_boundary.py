@@ -136,6 +136,12 @@ class _Commands:
     async def pause(self, delay_ms: float = 0) -> None:
         pass
 
+    def key_count(self) -> int:
+        return 0
+
+    def data_bytes_max(self) -> int:
+        return 0
+
     def limit_by(self, is_late: object) -> None:
         pass
 

@@ -108,6 +108,15 @@ class Attempts:
         """True if `read` would lock no key and try a speculative read first, which needs no wait."""
         return self._may_speculate and not self._ticket and self._is_thrifty(among)
 
+    @property
+    def speculates_on_many(self) -> bool:
+        """True if a large transaction may read the keys that it does not lock speculatively."""
+        return self._may_speculate and not self.lost_races
+
+    @property
+    def has_ticket(self) -> bool:
+        return bool(self._ticket)
+
     def read_immediately(self, key: Key, among: int, is_contended: bool) -> GetResult | None:
         """Return what `read` would, or None if that needs a lock or a wait."""
         may_read = self._may_speculate and self._is_thrifty(among) and not (self._ticket and is_contended)

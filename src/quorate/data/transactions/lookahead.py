@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, TypeVar
 
-from quorate.base import limits
 from quorate.data.keys import Key
 from quorate.data.session import Session, size_of
 from quorate.data.workspaces.workspace import Workspace
@@ -49,13 +48,13 @@ class Lookahead:
             return None
         self.has_missed = True
         workspace.lacks(missing)
-        if self._assumed_absent_left <= 0 or len(workspace.missing_keys) > limits.ISOLATED_KEYS_MAX:
+        if self._assumed_absent_left <= 0 or len(workspace.missing_keys) > session.database.transaction_keys_max:
             return None
         database = session.database
         for key in keys:
             if (
                 self._speculative_bytes + (self._scratch.string_bytes if self._scratch else 0)
-                > limits.COMMAND_BYTES_MAX
+                > database.transaction_bytes_max
             ):
                 return None
             if key not in self._speculative_reads:
@@ -72,7 +71,7 @@ class Lookahead:
         transaction."""
         workspace = self._workspace
         count = len(workspace.reads) + len(workspace.missing_keys) + len(keys)
-        return count <= limits.ISOLATED_KEYS_MAX and all(map(session.is_register, keys))
+        return count <= session.database.transaction_keys_max and all(map(session.is_register, keys))
 
     def _read_speculatively(self, session: Session, key: Key) -> GetResult:
         found = session.store.transactions().read_speculatively(key)

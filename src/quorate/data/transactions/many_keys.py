@@ -3,9 +3,9 @@
 They hold no values that the command does not return, and overwriting does not conflict with other writes.
 
 A *large* command has more than `ATOMIC_COMMAND_KEYS_MAX` keys. It outlasts the timeouts of other writers, so it avoids
-locking its keys, and may lose every race. An MSET is then refused, as it is beyond `ISOLATED_KEYS_MAX`: two that went
-key by key could both succeed, and leave a mixture. A read or DEL goes key by key, because programs rely on them at any
-size.
+locking its keys, and may lose every race. An MSET is then refused, as it is beyond `transaction_keys_max`: two that
+went key by key could both succeed, and leave a mixture. A read or DEL goes key by key, also beyond `ISOLATED_KEYS_MAX`,
+because programs rely on them at any size.
 
 All go key by key if a key is in an always-writable bucket. A failure after the first write is then unknown.
 """
@@ -18,7 +18,6 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from quorate.base import limits
-from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.data.events import effects_of
 from quorate.data.fan_out import for_each
@@ -44,7 +43,6 @@ _LARGE_DELETE_MS: Final = limits.ISOLATED_MS_MAX // 2
 """After this time, a large DEL that loses a race goes key by key."""
 _LARGE_RETRY_MS: Final = 200
 """How long a large write watches for busy keys, and its longest backoff."""
-_TOO_MANY_KEYS: Final = f"an MSET writes at most {limits.ISOLATED_KEYS_MAX} keys of conflicts=none buckets; use several"
 
 
 async def read_all(session: Session, keys: Sequence[Key], take: Take) -> None:
@@ -119,8 +117,7 @@ async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
         if len(keys) > 1 and not is_large_delete:
             require_lasting_kind(session.store, keys)
     elif not is_large_delete:
-        if len(keys) > limits.ISOLATED_KEYS_MAX:
-            raise CallerError(_TOO_MANY_KEYS)
+        session.database.check_key_count(len(keys))
         return await _write_together(session, writes)
     elif _fits_a_commit(session, keys):
         existed = await session.outcome(_write_together(session, writes, _LARGE_DELETE_MS))

@@ -13,6 +13,7 @@ from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
 from quorate.base import limits, steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import INTERNAL_ERROR, Failure
+from quorate.data.database import TransactionTooLarge
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version, require_lasting_kind, require_no_conflicts
 from quorate.data.session import Failed, Operation, Session, size_of
@@ -29,7 +30,7 @@ T = TypeVar("T")
 S = TypeVar("S", bound=Session)
 P = ParamSpec("P")
 
-_TOO_MANY_KEYS: Final = f"a script or transaction uses at most {limits.ISOLATED_KEYS_MAX} keys"
+_READS_PER_STEP: Final = 256
 _KEEP_READS_MS: Final = limits.TRANSACTION_LOCK_MS // 2
 """A rerun reuses reads up to this age. Older keys may have changed, and their locks need renewing."""
 _FREE_RUNS_MAX: Final = 12
@@ -62,8 +63,8 @@ async def atomically(
     if session.workspace is not None:
         return await body(session)
     keys = dict.fromkeys(keys)
-    if len(keys) > limits.ISOLATED_KEYS_MAX and session.spans(keys):
-        raise CallerError(_TOO_MANY_KEYS)
+    if len(keys) > session.database.transaction_keys_max and session.spans(keys):
+        session.database.check_key_count(len(keys))
     outcome: T | Failure | WatchedKeyChanged = await steps.Wait(
         lambda reply: _Batch([_Transaction(session, keys, body, reply)], watched or {}).start()
     )
@@ -144,7 +145,9 @@ class _Batch:
             if self._database.waiting_for and self._joins_another():
                 return
             self._database.waiting[self._locked] = self._transactions
-        self._database.locks.acquire(self._locked, lambda _: steps.run(self._run(), self._finish))
+        self._database.locks.acquire(
+            self._locked[: limits.ISOLATED_KEYS_MAX], lambda _: steps.run(self._run(), self._finish)
+        )
         if self._database.waiting.get(self._locked) is self._transactions and len(self._keys) < _SHARED_KEYS_MAX:
             self._database.waiting_for.update(dict.fromkeys(self._locked, self))
 
@@ -225,8 +228,9 @@ class _Batch:
                     reads.clear()
                 return None
             writes = workspace.writes()
-        except (WatchedKeyChanged, Failed, CallerError):
-            if not attempts.has_speculated:
+        except (WatchedKeyChanged, Failed, CallerError) as error:
+            # Reading so many keys again would delay the refusal by seconds.
+            if not attempts.has_speculated or (self._is_large() and isinstance(error, TransactionTooLarge)):
                 raise
         else:
             if writes or not attempts.has_speculated or await attempts.confirm(workspace.versions()):
@@ -236,7 +240,13 @@ class _Batch:
         return None
 
     def _is_large(self) -> bool:
+        """True if the bodies use many keys that they have not declared."""
         return len(self._keys) - len(self._locked) > limits.FAN_OUT_REQUESTS_MAX
+
+    def _loads_all(self) -> bool:
+        """True if a run takes any number of undeclared keys from this node's copies, so that it need not be
+        repeated."""
+        return self._is_large() and self._attempts.speculates_on_many
 
     def _may_keep_reads(self) -> bool:
         """True if the reads are recent enough to reuse in a run that needs more keys."""
@@ -260,25 +270,38 @@ class _Batch:
         async def read(key: Key) -> GetResult:
             if key in unreserved:
                 return self._counted(await self._get_patiently(key))
-            return self._counted(await self._attempts.read(key, len(self._keys), self._is_contended(key)))
+            return self._counted(await self._attempts.read(key, self._expected_keys(), self._is_contended(key)))
 
         if not reads:
-            if self._is_large() and await self._attempts.lock_first(self._locked, len(self._keys)):
+            if self._is_large() and await self._attempts.lock_first(self._locked, self._expected_keys()):
                 self._keys = list(self._locked)  # A rival has probably done the work, so the extra keys may differ now.
             self._read_ms = self._database.clock.monotonic_ms()
             self._hold(-self._held_bytes)
         spares = self._is_large() and self._attempts.lost_races < _DECLARED_RACES_MAX
         unreserved = set(self._keys[len(self._locked) :] if spares else ())
-        for key in self._keys if self._attempts.only_speculates(len(self._keys)) else ():
+        for count, key in enumerate(self._speculated(), 1):
             if key not in reads and (found := self._attempts.read_speculatively(key)) is not None:
                 reads[key] = self._counted(found)
+            if not count % _READS_PER_STEP:
+                await self._session.pause()
         if keys := [key for key in self._keys if key not in reads]:
             reads.update(zip(keys, await for_each(self._session, keys, read), strict=True))
 
+    def _speculated(self) -> Sequence[Key]:
+        """Return the keys for which this node's copies will do, because the commit checks them."""
+        attempts = self._attempts
+        if self._loads_all():
+            return self._keys[len(self._locked) :]
+        is_bulk = len(self._keys) > limits.ATOMIC_COMMAND_KEYS_MAX and attempts.speculates_on_many
+        return self._keys if (is_bulk and not attempts.has_ticket) or attempts.only_speculates(len(self._keys)) else ()
+
+    def _expected_keys(self) -> int:
+        """Return the number of keys for which locks must last. A run that loads keys may find many more."""
+        return max(len(self._keys), limits.ISOLATED_KEYS_MAX) if self._loads_all() else len(self._keys)
+
     def _counted(self, found: GetResult) -> GetResult:
         self._hold(size_of(found))
-        if self._held_bytes > limits.COMMAND_BYTES_MAX:
-            raise CallerError(f"the keys hold more than {limits.COMMAND_BYTES_MAX} bytes; use fewer")
+        self._database.check_transaction_bytes(self._held_bytes, "reads")
         return found
 
     async def _get_patiently(self, key: Key) -> GetResult:
@@ -321,8 +344,14 @@ class _Batch:
         return workspace
 
     def _load(self, reads: dict[Key, GetResult], key: Key) -> bool:
-        found = self._attempts.read_immediately(key, len(self._keys) + 1, self._is_contended(key))
-        if found is None or key in self._keys or self._held_bytes + size_of(found) > limits.COMMAND_BYTES_MAX:
+        database, count = self._database, len(self._keys) + 1
+        if self._loads_all():
+            found = self._attempts.read_speculatively(key)
+        else:
+            found = self._attempts.read_immediately(key, count, self._is_contended(key))
+        if found is None or count > database.transaction_keys_max:
+            return False
+        if self._held_bytes + size_of(found) > database.transaction_bytes_max:
             return False
         reads[key] = self._counted(found)
         self._keys.append(key)
@@ -345,8 +374,8 @@ class _Batch:
     async def _supply(self, workspace: Workspace) -> None:
         """Add the keys that the bodies lacked to the next run's reads, and fetch the listings that they asked for."""
         require_no_conflicts(self._session.store, workspace.missing_keys, "scripts need")
-        if workspace.missing_keys and len(self._keys) + len(workspace.missing_keys) > limits.ISOLATED_KEYS_MAX:
-            raise CallerError(_TOO_MANY_KEYS)
+        if workspace.missing_keys:
+            self._database.check_key_count(len(self._keys) + len(workspace.missing_keys))
         self._keys += workspace.missing_keys
         for name, lister in workspace.missing_listings.items():
             self._listings[name] = await lister()
@@ -373,7 +402,7 @@ class _Batch:
                 for transaction in self._transactions:
                     self._reply(transaction, outcomes)
         finally:
-            self._database.locks.release(self._locked)
+            self._database.locks.release(self._locked[: limits.ISOLATED_KEYS_MAX])
 
     def _resolve_late(self, in_doubt: InDoubtCommit, unknown: Failure) -> None:
         """Keep asking about an in-doubt commit, without the local lock, for the transactions that need its outcome.

@@ -31,6 +31,8 @@ APPLIED: Final = (
     "sentinel_name",
     "sync_transactions",
     "tls_optional",
+    "transaction_bytes_max",
+    "transaction_keys_max",
     "transfer_percent",
     "value_bytes_max",
 )

@@ -245,13 +245,13 @@ def test_a_long_script_cannot_fill_the_memory_with_short_commands(monkeypatch: p
 def test_guesses_take_no_more_memory_than_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     client, guessed, read_speculatively = Clients().client(), [], lookahead.Lookahead._read_speculatively
     client.together(*[("SET", f"k{number}", "x" * 1_000) for number in range(100)])
-    monkeypatch.setattr(limits, "COMMAND_BYTES_MAX", 10_000)
-    assert "use fewer" in answer(client, "EVAL", "for n = 0, 49 do redis.call('STRLEN', 'k' .. n) end", 0)
+    client.connection.server.database.transaction_bytes_max = 10_000
+    assert "transaction_bytes_max" in answer(client, "EVAL", "for n = 0, 49 do redis.call('STRLEN', 'k' .. n) end", 0)
     monkeypatch.setattr(Attempts, "read_immediately", lambda *given: None)
     monkeypatch.setattr(
         lookahead.Lookahead, "_read_speculatively", lambda *given: guessed.append(1) or read_speculatively(*given)
     )
-    assert "use fewer" in answer(client, "EVAL", "for n = 0, 99 do redis.call('STRLEN', 'k' .. n) end", 0)
+    assert "transaction_bytes_max" in answer(client, "EVAL", "for n = 0, 99 do redis.call('STRLEN', 'k' .. n) end", 0)
     assert 0 < len(guessed) < 50
 
 

@@ -10,7 +10,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, execute
 from quorate.api.resp.options import database_number
 from quorate.api.resp.subscriptions import check_channel
-from quorate.base import limits, steps
+from quorate.base import steps
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.base.limits import MIB, SCRIPT_DATA_BYTES_MAX
@@ -38,6 +38,13 @@ class ScriptCalls:
     def limit_by(self, is_late: Callable[[], bool]) -> None:
         self._call.script_is_late = is_late
 
+    def key_count(self) -> int:
+        assert self._call.workspace is not None, "a script is a transaction"
+        return len(self._call.workspace.reads) + len(self._call.workspace.missing_keys)
+
+    def data_bytes_max(self) -> int:
+        return self._call.database.transaction_bytes_max
+
     def reply_to(self, arguments: list[bytes], resp3: bool) -> bytes:
         """Run a command without a pause, and return its reply."""
         self._call.resp3 = resp3
@@ -53,8 +60,8 @@ class ScriptCalls:
     async def wait_for_reply(self, arguments: list[bytes], resp3: bool) -> bytes:
         """Run a command, which may pause, and return its reply. Raises `CallerError` to stop the script."""
         assert self._call.workspace is not None, "a script is a transaction"
-        if self._call.workspace.string_bytes > limits.TRANSACTION_BYTES_MAX:  # SETRANGE and SETBIT make large values.
-            raise CallerError(f"a script writes at most {limits.TRANSACTION_BYTES_MAX // MIB} MiB; use several scripts")
+        # SETRANGE and SETBIT make large values from short commands.
+        self._call.database.check_transaction_bytes(self._call.workspace.string_bytes, "writes")
         self._call.resp3 = resp3
         try:
             started = self._start(arguments)

@@ -23,11 +23,12 @@ KEPT_MESSAGE = "error in error handling"
 
 -- These two take and return nothing, so Python allocates nothing in Lua for them.
 local limit_memory, make_room = from_python.limit_memory, from_python.make_room
+local memory_scale = from_python.memory_scale
 
 local function check_memory()
-  if garbage("count") > HELD_KIB_MAX then
+  if garbage("count") > HELD_KIB_MAX and garbage("count") > HELD_KIB_MAX * memory_scale() then
     garbage("collect")
-    if garbage("count") > HELD_KIB_MAX then error("not enough memory", 0) end
+    if garbage("count") > HELD_KIB_MAX * memory_scale() then error("not enough memory", 0) end
   end
 end
 

@@ -29,8 +29,11 @@ from quorate.base.errors import CallerError
 from quorate.base.limits import (
     ISOLATED_STEP_MS,
     KIB,
+    LONG_SCRIPT_MS_CEILING,
     LONG_SCRIPT_MS_MAX,
+    LONG_SCRIPT_MS_PER_ITEM,
     MIB,
+    SCRIPT_COMMANDS_MAX,
     SCRIPT_COMMANDS_MS_MAX,
     SCRIPT_DATA_BYTES_MAX,
     SCRIPT_INSTRUCTIONS_MAX,
@@ -38,7 +41,6 @@ from quorate.base.limits import (
     SCRIPT_MEMORY_BYTES_MAX,
     SCRIPT_TIME_MS_MAX,
     TRANSACTION_BYTES_MAX,
-    TRANSACTION_COMMANDS_MAX,
 )
 
 Call = Callable[[list[bytes], bool], bytes]
@@ -50,6 +52,8 @@ _STATE_BYTES_MAX: Final = 2 * SCRIPT_MEMORY_BYTES_MAX
 """The limit of a Lua state. It includes garbage, which Lua 5.1 does not collect when an allocation fails."""
 _ROOM_BYTES: Final = SCRIPT_DATA_BYTES_MAX + 2 * _STATE_BYTES_MAX
 """Extra memory while Python has control: enough for the largest reply, even if Lua's stack and string table double."""
+_COPIES_OF_DATA: Final = 3
+"""A script may hold a large reply, its elements, and the reply that it makes of them."""
 _UNLIMITED: Final = 0
 _ARGUMENTS_BETWEEN: Final = 32
 """How many arguments are passed to Lua between two checks of the time."""
@@ -144,6 +148,10 @@ class LuaSandbox:
         self._ask: Call | None = None
         """Set while a script runs in steps. Calling it without a command pauses the script."""
         self.spent = False
+        self._data_bytes_max = SCRIPT_DATA_BYTES_MAX
+        self._has_large_reply = False
+        self._scale = 1.0
+        """Multiplies the limits on memory. A script that runs in steps gets room for the largest input that it has."""
         self._own_end = self._whole_end = 0.0
         """The script's deadlines in its thread's processor time: for its own work, and including its commands."""
         self._check_at = 0.0
@@ -157,6 +165,7 @@ class LuaSandbox:
             b"seconds_left": partial(LuaSandbox._seconds_left, weak),
             b"limit_memory": partial(LuaSandbox._allow, weak, state_bytes_max),
             b"make_room": partial(LuaSandbox._allow, weak, state_bytes_max + _ROOM_BYTES),
+            b"memory_scale": partial(getattr, weak, "_scale"),
             b"sha1": digest_of,
             b"bits": _bits,
         }
@@ -166,7 +175,7 @@ class LuaSandbox:
             _TOO_LONG,
             _STEP_S,
             SCRIPT_MEMORY_BYTES_MAX // KIB,
-            TRANSACTION_COMMANDS_MAX,
+            SCRIPT_COMMANDS_MAX,
             TRANSACTION_BYTES_MAX,
             state_bytes_max // 4 // KIB,
             _SHORT_BYTES,
@@ -193,9 +202,11 @@ class LuaSandbox:
 
     def run(self, function: Any, invocation: Invocation, call: Call) -> Outcome:
         """Run a script without a pause."""
-        if sum(map(len, invocation.keys)) + sum(map(len, invocation.arguments)) > SCRIPT_DATA_BYTES_MAX:
-            return False, b"ERR the arguments of a script have at most %d MiB" % (SCRIPT_DATA_BYTES_MAX // MIB), 0
-        return self._timed(call, SCRIPT_TIME_MS_MAX, self._start, function, invocation, SCRIPT_INSTRUCTIONS_MAX)
+        if invocation.size_bytes() > SCRIPT_DATA_BYTES_MAX:
+            return False, self.LATE, 0
+        self._has_large_reply = False
+        outcome = self._timed(call, SCRIPT_TIME_MS_MAX, self._start, function, invocation, SCRIPT_INSTRUCTIONS_MAX)
+        return (False, self.LATE, 0) if self._has_large_reply else outcome
 
     def list_functions(self, library: Any) -> Outcome:
         """Run a library's own code. The reply has the name, description and flags of each of its functions."""
@@ -206,16 +217,24 @@ class LuaSandbox:
     async def run_in_steps(self, function: Any, invocation: Invocation, commands: Commands) -> Outcome:
         """Run a script that `run` has stopped, and let other requests run in between. The state is spent afterwards."""
         self.spent = True
+        self._data_bytes_max = most = max(SCRIPT_DATA_BYTES_MAX, commands.data_bytes_max())
+        if (size_bytes := invocation.size_bytes()) > most:
+            return False, b"ERR the arguments of a script have at most %d MiB" % (most // MIB), 0
+        self._grow_for(size_bytes)
         thread = _Coroutine(lambda thread: self._run_in_thread(thread, function, invocation))
         began = paused_at = thread_time()
+        elements = 0
         try:
             request = thread.resume(b"")
             while isinstance(request, _Request):
                 now, reply = thread_time(), b""
-                if now - began + request.used_s > LONG_SCRIPT_MS_MAX / 1000:
+                items = len(invocation.arguments) + elements + commands.key_count()
+                limit_ms = min(LONG_SCRIPT_MS_MAX + LONG_SCRIPT_MS_PER_ITEM * items, LONG_SCRIPT_MS_CEILING)
+                if now - began + request.used_s > limit_ms / 1000:
                     return False, self.LATE, 0
                 if request.arguments:
                     reply = await commands.wait_for_reply(request.arguments, request.resp3)
+                    elements = max(elements, _element_count(reply))
                 if not request.arguments or thread_time() > paused_at + _STEP_S:
                     await commands.pause()
                     paused_at = thread_time()
@@ -288,7 +307,10 @@ class LuaSandbox:
         return thread_time() > self._whole_end
 
     def _allow(self, state_bytes: int) -> None:
-        self._runtime.set_max_memory(state_bytes)
+        self._runtime.set_max_memory(int(state_bytes * self._scale))
+
+    def _grow_for(self, data_bytes: int) -> None:
+        self._scale = max(self._scale, 1 + _COPIES_OF_DATA * data_bytes / SCRIPT_MEMORY_BYTES_MAX)
 
     def _seconds_left(self) -> float:
         """Return the time until the script must stop. A script that runs in steps pauses here instead."""
@@ -307,9 +329,12 @@ class LuaSandbox:
             reply = replies.error("ERR", f"an internal error has ended the command: {type(error).__name__}")
         if self._ask is None:  # Otherwise the command has run on another thread.
             self._own_end += perf_counter() - began
-        if len(reply) > SCRIPT_DATA_BYTES_MAX:
-            return replies.error("ERR", f"a script gets replies of at most {SCRIPT_DATA_BYTES_MAX // MIB} MiB")
+        if len(reply) > self._data_bytes_max:
+            self._has_large_reply = True
+            return replies.error("ERR", f"a script gets replies of at most {self._data_bytes_max // MIB} MiB")
         if len(reply) > _SHORT_BYTES:
+            if self._ask is not None:
+                self._grow_for(len(reply))
             self._allow(self._state_bytes_max + _ROOM_BYTES)
         return reply
 
@@ -323,13 +348,18 @@ class LuaSandbox:
             return (NESTED if isinstance(error, RecursionError) else str(error)).encode()
 
     def _check_limits(self) -> None:
-        if self._runtime.get_memory_used() > self._state_bytes_max:
+        if self._runtime.get_memory_used() > self._state_bytes_max * self._scale:
             raise CallerError(NO_MEMORY)
         if perf_counter() >= self._check_at:
             left_s = self._seconds_left()
             if left_s <= 0:
                 raise CallerError(_TOO_LONG.decode())
             self._check_at = perf_counter() + min(left_s, _STEP_S / 4)
+
+
+def _element_count(reply: bytes) -> int:
+    """Return the length of an array, set or map, and 0 for any other reply."""
+    return int(reply[1 : reply.index(b"\r")]) if reply.startswith((b"*", b"~", b"%")) else 0
 
 
 def _no_command(arguments: list[bytes], resp3: bool) -> bytes:
@@ -383,6 +413,12 @@ class Commands(Protocol):
 
     async def pause(self, delay_ms: float = 0) -> None: ...
 
+    def key_count(self) -> int:
+        """Return how many keys the script has declared or used so far."""
+
+    def data_bytes_max(self) -> int:
+        """Return the limit on the arguments of a script that runs in steps, and on each reply that it gets."""
+
     def limit_by(self, is_late: Callable[[], bool]) -> None:
         """Have a long command in `reply_to` fail once `is_late` returns True."""
 
@@ -397,3 +433,6 @@ class Invocation(NamedTuple):
     """The seed of `math.random`, from 0 to 1. A rerun gets the same seed, and so picks the same keys."""
     function: bytes | None = None
     """For FCALL, the function to call. The script is then the code of its library."""
+
+    def size_bytes(self) -> int:
+        return sum(map(len, self.keys)) + sum(map(len, self.arguments))

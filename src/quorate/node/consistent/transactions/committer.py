@@ -7,8 +7,10 @@ key, the coordinator discards its own intents, and the data layer retries.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import heapq
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from itertools import islice
 from typing import Final
 
 from msgspec.structs import replace
@@ -26,7 +28,7 @@ from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS, OwnCommitRecords
 from quorate.node.consistent.transactions.one_round import OneRoundCommits
 from quorate.node.consistent.transactions.speculative_reads import read_speculatively
-from quorate.node.consistent.transactions.steps import Answer, ask_primary, send, send_some, send_to_all
+from quorate.node.consistent.transactions.steps import Answer, ask_primary, in_slices, send, send_some, send_to_all
 from quorate.node.consistent.watches import Watches
 from quorate.values.elements.changes import IF_UNCHANGED, long_write_ms
 from quorate.values.intent_types import CommitRecord, Intent, KeyName, Step
@@ -53,6 +55,7 @@ from quorate.values.transactions.protocol import (
 
 _AGAIN: Final = CommitResult(False)
 _RETRY_MS: Final = 50
+_NAMES_PER_MS_MIN: Final = 25
 _ATTEMPTS_PER_PUT: Final = 1 << 10
 """`inquiry` adds this to a put's attempt number, so that its request outranks every resend of that put."""
 _TOO_MANY_NAMES: Final = f"the names of a transaction's keys have at most {limits.COMMIT_NAMES_BYTES_MAX} bytes"
@@ -74,18 +77,36 @@ class Committer:
         self._commit_records = OwnCommitRecords(node, backup_pause)
 
     def commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
-        if sum([len(write.bucket) + len(write.key) for write in request.writes]) > limits.COMMIT_NAMES_BYTES_MAX:
+        run(self._commit(request, reply))
+
+    async def _commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
+        node = self._node
+        if sum(await in_slices(node, request.writes, _name_sizes)) > limits.COMMIT_NAMES_BYTES_MAX:
             reply(Failure("caller", _TOO_MANY_NAMES))
             return
-        if self._node.view.has_bucket_epochs:
-            writes = [replace(write, bucket=self._live(_name(write))[0]) for write in request.writes]
-            reads = {self._live(key): seen for key, seen in request.reads.items()}
-            request = request._replace(writes=writes, reads=reads)
+        if node.view.has_bucket_epochs:
+            request = await self._in_live_epochs(request)
         if (put := self._one_round.put_for(request)) is not None:
-            run(self._backup_pause.outside(partial(self._one_round.commit, request, put)), reply)
+            reply(await self._backup_pause.outside(partial(self._one_round.commit, request, put)))
             return
-        commit = _Commit(self._node, request, self._distance_ms())
-        run(self._backup_pause.outside(partial(self._run, commit, reply)))
+        primary = primary_of(await in_slices(node, request.writes, _candidates_for_primary))
+        commit = _Commit(node, request, primary, self._distance_ms(), self._commit_ms(request))
+        await self._backup_pause.outside(partial(self._run, commit, reply))
+
+    async def _in_live_epochs(self, request: CommitRequest) -> CommitRequest:
+        node, live = self._node, self._node.view.bucket_epochs.live
+        writes = await in_slices(
+            node, request.writes, lambda part: [replace(one, bucket=live(one.bucket)) for one in part]
+        )
+        seen = request.reads
+        reads = await in_slices(node, list(seen), lambda part: [((live(key[0]), key[1]), seen[key]) for key in part])
+        return request._replace(writes=writes, reads=dict(reads))
+
+    def _commit_ms(self, request: CommitRequest) -> int:
+        """Return the time within which a transaction must commit. The tombstone of an abort must outlast it."""
+        keys = len(request.writes) + len(request.reads)
+        more_ms = keys * limits.COMMIT_MS_PER_KEY if keys > limits.ATOMIC_COMMAND_KEYS_MAX else 0
+        return min(limits.COMMIT_MS_MAX + more_ms, self.completion_records_last_ms())
 
     def may_run(self, keys: Sequence[KeyName]) -> bool:
         # A paused program would hold up even a command on one key, which a backup need not stop.
@@ -189,21 +210,24 @@ class Committer:
 class _Commit:
     """One attempt to commit a transaction. Each attempt has its own transaction id."""
 
-    def __init__(self, node: NodeContext, request: CommitRequest, distance_ms: int) -> None:
+    def __init__(
+        self, node: NodeContext, request: CommitRequest, primary: PutRequest, distance_ms: int, limit_ms: int
+    ) -> None:
         self._node = node
         self._request = request
         self._outcomes: list[Outcomes] = []
         self._ring_version = node.view.version
         self._since_began = _stopwatch(node)
-        self._primary = primary = primary_of(request.writes)
+        self._primary = primary
+        self._limit_ms = limit_ms
         assert primary.context is not None, "the primary was read"
         keys = len(request.writes) + len(request.reads)
         patience_ms = limits.INTENT_PATIENCE_MS + keys + distance_ms + request.waited_ms
         if keys > limits.ATOMIC_COMMAND_KEYS_MAX:
-            patience_ms = limits.COMMIT_MS_MAX  # Allow the most time, or `recovery` could abort this large transaction.
+            patience_ms = limit_ms  # Allow the most time, or `recovery` could abort this large transaction.
         ports = node.ports
         self.intent = Intent(ports.rng.below(1 << 63), ports.number, _name(primary), primary.context.clock, patience_ms)
-        self.written = tuple([_name(write) for write in request.writes if write is not primary])
+        self.written: tuple[KeyName, ...] = ()
         """The keys whose intents hold a write."""
         self.prepared: list[KeyName] = []
         """The keys that may have an intent."""
@@ -212,19 +236,26 @@ class _Commit:
 
     async def prepare(self) -> CommitResult | Failure | None:
         """Store the intents. Return None on success, or else the result of this attempt, which has written nothing."""
-        request = self._request
+        node, request = self._node, self._request
+        others = [write for write in request.writes if write is not self._primary]
+        self.written = tuple(await in_slices(node, others, partial(map, _name)))
         step = Step(PREPARE, self.intent.transaction, request.ticket, self.intent)
-        puts = [replace(write, step=step) for write in request.writes if write is not self._primary]
-        if reads := request.reads:
-            guard = replace(step, action=GUARD)
-            puts += [PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=guard) for key, seen in reads.items()]
+        guard, seen = replace(step, action=GUARD), request.reads
+
+        def guards(keys: Sequence[KeyName]) -> list[PutRequest]:
+            return [PutRequest(*key, context=seen[key], condition=IF_UNCHANGED, step=guard) for key in keys]
+
+        puts = others + await in_slices(node, list(seen), guards)
+        ordered: Iterable[PutRequest] = puts
         # Sort by key, unless all puts are unconditional. Those keep the order that the caller chose.
         if any(put.condition for put in puts):
-            puts.sort(key=_name)
-        for at in range(0, len(puts), limits.FAN_OUT_REQUESTS_MAX):
-            chunk = puts[at : at + limits.FAN_OUT_REQUESTS_MAX]
-            insists = at > 0 or (request.ticket > 0 and len(puts) > len(chunk))
-            answers = await send_some(self._node, chunk, insists)
+            ordered = heapq.merge(*await in_slices(node, puts, lambda part: [sorted(part, key=_name)]), key=_name)
+        left = (put if put.step is guard else replace(put, step=step) for put in ordered)
+        while chunk := list(islice(left, limits.FAN_OUT_REQUESTS_MAX)):
+            if self._since_began() > self._limit_ms:
+                return _AGAIN
+            insists = bool(self.prepared) or (request.ticket > 0 and len(puts) > len(chunk))
+            answers = await send_some(node, chunk, insists)
             if (result := self._note_answers(chunk, answers)) is not None:
                 return result
         return None
@@ -250,20 +281,24 @@ class _Commit:
 
     async def decide(self, finished: tuple[int, ...]) -> CommitResult | Failure:
         """Commit by writing the primary key. If that write gets no answer, ask the primary whether it took effect."""
-        if self._since_began() > limits.COMMIT_MS_MAX:
+        if self._since_began() > self._limit_ms:
             # Too late to commit: another node may have aborted this attempt, and the record of that abort may be gone.
             return _AGAIN
         table = self._node.view.bucket_epochs
-        if table.changed and any(table.is_retired(bucket) for bucket, _ in self.prepared):
+        if table.changed and any(map(table.is_retired, {bucket for bucket, _ in self.prepared})):
             return _AGAIN
         step = Step(COMMIT, self.intent.transaction, self._request.ticket, keys=self.written, finished=finished)
         since_sent = _stopwatch(self._node)
-        answer: Answer = await send(self._node, replace(self._primary, step=step))
+        put = replace(self._primary, step=step)
+        if len(self.written) > limits.ISOLATED_KEYS_MAX:  # The commit record takes a while to encode and to store.
+            usual_ms = long_write_ms(self._node.ports.options.request_timeout_ms, len(put.changes))
+            put = replace(put, timeout_ms=usual_ms + len(self.written) // _NAMES_PER_MS_MIN)
+        answer: Answer = await send(self._node, put)
         if isinstance(answer, PutResult):
             return CommitResult(True, self._outcomes) if answer.done else _refused([self._primary])
         if answer.kind != "unknown":
             return _AGAIN if is_refusal(answer) else answer
-        while since_sent() < limits.ISOLATED_MS_MAX:
+        while since_sent() < limits.ISOLATED_MS_MAX + put.timeout_ms:
             verdict = await ask_primary(self._node, self.intent, CONCLUDE)
             if verdict == COMMITTED:
                 return CommitResult(True, self._outcomes)
@@ -289,6 +324,14 @@ def _stopwatch(node: NodeContext) -> Callable[[], float]:
     clock = node.ports.clock
     monotonic_ms, wall_ms = clock.monotonic_ms(), clock.wall_ms()
     return lambda: max(clock.monotonic_ms() - monotonic_ms, clock.wall_ms() - wall_ms)
+
+
+def _name_sizes(writes: Sequence[PutRequest]) -> list[int]:
+    return [len(write.bucket) + len(write.key) for write in writes]
+
+
+def _candidates_for_primary(writes: Sequence[PutRequest]) -> list[PutRequest]:
+    return [primary_of(writes)] if any(write.condition for write in writes) else []
 
 
 def _refused(puts: list[PutRequest]) -> CommitResult:

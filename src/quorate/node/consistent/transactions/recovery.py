@@ -11,7 +11,7 @@ Both are safe at any time, because the primary decides. The timeouts only avoid 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from quorate.base import limits
@@ -21,7 +21,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.consistent.lock_table import LockTable
 from quorate.node.consistent.transactions.backup_pause import BackupPause
-from quorate.node.consistent.transactions.steps import ask_primary, send_to_all
+from quorate.node.consistent.transactions.steps import ask_primary, in_slices, send_to_all
 from quorate.values.intent_types import CommitRecord, Intent, KeyName, Pending, Step
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.intents import Blocked
@@ -42,6 +42,8 @@ LOOK_INTERVAL_MS: Final = 1_000
 _ASK_AFTER_MS: Final = 4
 """Wait this long before asking the primary, because a healthy coordinator usually resolves its intent sooner."""
 _ASK_INTERVAL_MS_MAX: Final = 50
+_FINAL_VERDICTS_MAX: Final = 64
+_NOTHING: Final = Pending()
 
 
 class Recovery:
@@ -52,8 +54,11 @@ class Recovery:
         self._backup_pause = backup_pause
         self._open = node.storage.registers.open
         self._unblocking: set[bytes] = set()
-        self._seen_ms: dict[tuple[bytes, int], float] = {}
-        """(storage key, transaction) → when the background check first saw its intent or commit record."""
+        self._seen_ms: dict[tuple[int, bool], float] = {}
+        """(transaction, False) → when the background check first saw one of its intents. True is for its commit
+        record."""
+        self._final_verdicts: dict[int, int] = {}
+        """The outcomes of recent large transactions, whose commit records are too large to read for each intent."""
         lock_table.on_blocked = self._on_blocked
         node.ports.tasks.add(
             "transaction-recovery", self._look, LOOK_INTERVAL_MS, lambda: f"open keys: {len(self._open):,}"
@@ -94,7 +99,7 @@ class Recovery:
             intent: Intent = waiting[0].outcome.intent
             if intent.transaction != transaction:
                 transaction, delay_ms = intent.transaction, _ASK_AFTER_MS
-                since_ms = self._seen_ms.get((key, transaction), self._ports.clock.monotonic_ms())
+                since_ms = self._seen_ms.get((transaction, False), self._ports.clock.monotonic_ms())
             else:
                 met = [one for one in waiting if one.outcome.intent.transaction == transaction]
                 outcomes: list[Blocked] = [one.outcome for one in met]
@@ -141,7 +146,14 @@ class Recovery:
             # The primary's bucket has left `conflicts=none`. Every committed transaction was finished before that, so
             # this intent can be discarded.
             return ABORTED
-        return await ask_primary(self._node, intent, action)
+        verdict = self._final_verdicts.get(intent.transaction)
+        if verdict is None:
+            verdict = await ask_primary(self._node, intent, action)
+            if verdict is not None and verdict != OPEN and intent.patience_ms >= limits.COMMIT_MS_MAX:
+                if len(self._final_verdicts) >= _FINAL_VERDICTS_MAX:
+                    self._final_verdicts.clear()
+                self._final_verdicts[intent.transaction] = verdict
+        return verdict
 
     async def _verdict_on(self, key: bytes, commit_record: CommitRecord) -> int | None:
         """Ask the primary `key`, because this node's copy of its commit record may be an undecided proposal."""
@@ -150,36 +162,43 @@ class Recovery:
     # --- the background check ---
 
     async def _look(self) -> float:
-        now_ms, seen_ms = self._ports.clock.monotonic_ms(), self._seen_ms
-        self._seen_ms = {}
-        due: list[tuple[bytes, Pending, Pending]] = []
-        for key, pending in self._open.items():
-            transactions = [commit_record.transaction for commit_record in pending.commit_records]
-            for transaction in transactions + ([pending.intent.transaction] if pending.intent else []):
-                self._seen_ms[key, transaction] = seen_ms.get((key, transaction), now_ms)
-            overdue = self._overdue(key, pending, now_ms)
-            if overdue.intent is not None or overdue.commit_records:
-                due.append((key, pending, overdue))
+        now_ms, seen_ms = self._ports.clock.monotonic_ms(), dict[tuple[int, bool], float]()
+        late: dict[int, bool] = {}
+
+        def first_seen_ms(name: tuple[int, bool]) -> float:
+            return seen_ms.setdefault(name, self._seen_ms.get(name, now_ms))
+
+        def is_late(intent: Intent) -> bool:
+            if intent.transaction not in late:
+                since_ms = first_seen_ms((intent.transaction, False))
+                patience_ms = intent.patience_ms + LOOK_INTERVAL_MS
+                late[intent.transaction] = since_ms < now_ms and self._is_overdue(intent, since_ms, patience_ms)
+            return late[intent.transaction]
+
+        def is_old(record: CommitRecord) -> bool:
+            since_ms = first_seen_ms((record.transaction, True))
+            return now_ms - since_ms >= limits.COMMIT_RECORD_KEPT_MS + len(record.keys) * limits.COMMIT_MS_PER_KEY
+
+        def overdue_in(keys: Sequence[bytes]) -> Iterator[tuple[bytes, Pending, Pending]]:
+            for key in keys:
+                pending = self._open.get(key, _NOTHING)
+                intent = pending.intent if pending.intent is not None and is_late(pending.intent) else None
+                records = tuple(filter(is_old, pending.commit_records))
+                if intent is not None or records:
+                    yield key, pending, Pending(intent, records)
+
+        due = await in_slices(self._node, list(self._open), overdue_in)
+        self._seen_ms = seen_ms
         for at in range(0, len(due), limits.FAN_OUT_REQUESTS_MAX):
-            chunk = due[at : at + limits.FAN_OUT_REQUESTS_MAX]
+            chunk = [one for one in due[at : at + limits.FAN_OUT_REQUESTS_MAX] if one[0] in self._open]
             finished = await concurrently(self.finish(key, overdue) for key, _, overdue in chunk)
             for (key, pending, overdue), done in zip(chunk, finished, strict=True):
                 # Remove the finished key from `_open`. A write of the key normally does that, but if this node's copy
                 # was merely outdated, no write may follow.
                 if done and overdue == pending and self._open.get(key) is pending:
                     del self._open[key]
+            await pause(self._ports, 0)
         return LOOK_INTERVAL_MS
-
-    def _overdue(self, key: bytes, pending: Pending, now_ms: float) -> Pending:
-        intent = pending.intent
-        if intent is not None:
-            since_ms = self._seen_ms[key, intent.transaction]
-            if since_ms == now_ms or not self._is_overdue(intent, since_ms, intent.patience_ms + LOOK_INTERVAL_MS):
-                intent = None
-        old_ms = now_ms - limits.COMMIT_RECORD_KEPT_MS
-        return Pending(
-            intent, tuple([one for one in pending.commit_records if self._seen_ms[key, one.transaction] <= old_ms])
-        )
 
     async def _finish(self, key: bytes, pending: Pending) -> bool:
         done = True

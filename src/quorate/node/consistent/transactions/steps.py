@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, Failure
 from quorate.base.limits import FAN_OUT_REQUESTS_MAX
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record_types import Context
@@ -14,10 +14,13 @@ from quorate.net.waits import Wait, pause, together
 from quorate.node.common.context import NodeContext
 from quorate.values.intent_types import Intent, KeyName, Step
 from quorate.values.requests import PutRequest
-from quorate.values.transactions.protocol import ABORTED, COMMITTED, OPEN
+from quorate.values.transactions.protocol import ABORTED, APPLY, COMMITTED, DISCARD, OPEN
 
+T = TypeVar("T")
+U = TypeVar("U")
 Answer = PutResult | Failure
 _VERDICTS: Final = {(verdict,): verdict for verdict in (OPEN, COMMITTED, ABORTED)}
+_ITEMS_PER_STEP: Final = 2_048
 _REPEATS_MAX: Final = 10
 _REPEAT_AFTER_MS: Final = 20
 
@@ -26,30 +29,49 @@ def send(node: NodeContext, request: PutRequest) -> Wait[Answer]:
     return Wait(partial(node.put, request))
 
 
+async def in_slices(node: NodeContext, items: Sequence[T], convert: Callable[[Sequence[T]], Iterable[U]]) -> list[U]:
+    """Apply `convert` to each slice of a list, and concatenate the results. Other requests run between the slices."""
+    converted: list[U] = []
+    for at in range(0, len(items), _ITEMS_PER_STEP):
+        if at:
+            await pause(node.ports, 0)
+        converted += convert(items[at : at + _ITEMS_PER_STEP])
+    return converted
+
+
 async def send_some(node: NodeContext, requests: Sequence[PutRequest], insists: bool) -> list[Answer]:
-    """Send the requests concurrently. With `insists`, retry those that an overloaded node has refused."""
+    """Send the requests concurrently. With `insists`, retry through an overload or a change of leader."""
     if len(requests) == 1:
         answers = [await send(node, requests[0])]
     else:
         answers = await together([send(node, request) for request in requests])
-    for _ in range(_REPEATS_MAX if insists else 0):
-        shed = [at for at, one in enumerate(answers) if isinstance(one, Failure) and one.kind == "overloaded"]
-        if not shed:
+    for repeat in range(1, _REPEATS_MAX + 1 if insists else 0):
+        failed = [at for at, one in enumerate(answers) if isinstance(one, Failure) and _may_repeat(requests[at], one)]
+        if not failed:
             break
-        await pause(node.ports, _REPEAT_AFTER_MS)
-        for at, answer in zip(shed, await together(send(node, requests[at]) for at in shed), strict=True):
+        await pause(node.ports, repeat * _REPEAT_AFTER_MS)
+        for at, answer in zip(failed, await together(send(node, requests[at]) for at in failed), strict=True):
             answers[at] = answer
     return answers
 
 
+def _may_repeat(request: PutRequest, failure: Failure) -> bool:
+    """An unconditional intent must be sent only once: a late copy could be stored and applied a second time."""
+    if failure.kind not in ("unknown", "unavailable") or failure.code is Code.BUCKET_REPLACED:
+        return failure.kind == "overloaded"
+    return bool(request.condition) or (request.step is not None and request.step.action in (APPLY, DISCARD))
+
+
 async def send_to_all(node: NodeContext, keys: Sequence[KeyName], step: Step, timeout_ms: int = 0) -> bool:
     """Send a step to each key, and return True if none failed. Keys in always-writable buckets are skipped."""
-    keys = [key for key in keys if node.view.bucket(key[0]).serialised]
     all_done = True
     for at in range(0, len(keys), FAN_OUT_REQUESTS_MAX):
-        chunk = [PutRequest(*key, timeout_ms=timeout_ms, step=step) for key in keys[at : at + FAN_OUT_REQUESTS_MAX]]
+        names = [key for key in keys[at : at + FAN_OUT_REQUESTS_MAX] if node.view.bucket(key[0]).serialised]
+        chunk = [PutRequest(*key, timeout_ms=timeout_ms, step=step) for key in names]
         answers = await send_some(node, chunk, all_done and len(keys) > FAN_OUT_REQUESTS_MAX)
         all_done = all_done and Failure not in map(type, answers)
+        if at and not at % _ITEMS_PER_STEP:
+            await pause(node.ports, 0)  # Refusals arrive without a wait.
     return all_done
 
 

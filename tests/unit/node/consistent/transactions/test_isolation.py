@@ -152,7 +152,7 @@ def test_a_command_that_would_split_the_transaction_refuses_it(cluster: Transact
 
 
 def test_past_a_limit_nothing_is_written(cluster: TransactionCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "ISOLATED_KEYS_MAX", 5)
+    monkeypatch.setattr(limits, "TRANSACTION_KEYS_MAX_DEFAULT", 5)
     monkeypatch.setattr(limits, "TRANSACTION_REPLIES_BYTES_MAX", 1_000)
     cluster.run_here(1)  # A leader declines long before the real limits.
     client, keys = cluster.client(1), [f"b:{at}" for at in range(6)]

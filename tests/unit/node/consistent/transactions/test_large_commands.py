@@ -27,6 +27,7 @@ def mset(value: str, keys: list[str] = KEYS) -> list[str]:
 def cluster(monkeypatch: pytest.MonkeyPatch) -> TransactionCluster:
     monkeypatch.setattr(limits, "ATOMIC_COMMAND_KEYS_MAX", 4)
     monkeypatch.setattr(limits, "ISOLATED_KEYS_MAX", len(TOO_MANY) - 1)
+    monkeypatch.setattr(limits, "TRANSACTION_KEYS_MAX_DEFAULT", len(TOO_MANY) - 1)
     return TransactionCluster()
 
 
@@ -192,5 +193,5 @@ def test_a_pop_from_many_keys_is_atomic_or_refused(
     cluster.world.run(10)
     other.multi([(add[0], key, *add[1:], "job") for key in (keys[0], keys[-1])])
     assert (client.reply() or [b"b:0"])[0] == b"b:0"
-    monkeypatch.setattr(limits, "ISOLATED_KEYS_MAX", len(keys) - 1)
+    cluster.server(1).database.transaction_keys_max = len(keys) - 1
     assert "at most" in str(client.call(pop, len(keys), *keys, end)) and client.call("EXISTS", keys[-1]) == 1

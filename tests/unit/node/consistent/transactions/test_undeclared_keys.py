@@ -53,7 +53,7 @@ def test_a_write_between_two_runs_does_not_half_show(kind: str) -> None:
 @pytest.mark.parametrize("turn_ms", [5, -1], ids=["one batch", "a batch that is divided"])
 def test_keys_of_other_clients_do_not_count_against_a_script(monkeypatch: pytest.MonkeyPatch, turn_ms: int) -> None:
     """Scripts that declare the same keys share a batch, and the keys that they use are too many for one."""
-    monkeypatch.setattr(limits, "ISOLATED_KEYS_MAX", 8)
+    monkeypatch.setattr(limits, "TRANSACTION_KEYS_MAX_DEFAULT", 8)
     monkeypatch.setattr(limits, "ISOLATED_STEP_MS", turn_ms)
     script = "for number = 1, 6 do redis.call('INCR', ARGV[1] .. number) end return redis.call('INCR', KEYS[1])"
     cluster = TransactionCluster()

@@ -1,0 +1,168 @@
+"""Scripts, functions and MULTI with many keys: they are all or nothing, and beyond the limits they change nothing."""
+
+from __future__ import annotations
+
+import pytest
+from hiredis import ReplyError
+
+from quorate.api.resp.scripting import sandbox
+from quorate.base import limits
+from quorate.dynamo.quorum.messages import Read
+from quorate.node.consistent.transactions import steps
+from quorate.values.transactions.protocol import ABORT, APPLY, CHECK, COMMIT, PREPARE
+from tests.unit.transaction_cluster import TransactionCluster
+
+pytestmark = pytest.mark.extended
+
+KEYS = [f"b:{number:03}" for number in range(270)]
+BODY = """
+local names = redis.call('SMEMBERS', keys[1])
+for first = 1, #names, 100 do redis.call('DEL', unpack(names, first, math.min(first + 99, #names))) end
+return redis.call('DEL', keys[1])
+"""
+INVALIDATE = ("EVAL", "local keys = KEYS " + BODY, 1, "b:tag")
+LIBRARY = f"#!lua name=cache\nredis.register_function('invalidate', function(keys) {BODY} end)"
+WAYS = {
+    "script": [INVALIDATE],
+    "function": [("FCALL", "invalidate", 1, "b:tag")],
+    "MULTI": [("MULTI",), *[("DEL", key) for key in ["b:tag", *KEYS]], ("EXEC",)],
+}
+
+
+@pytest.fixture(autouse=True)
+def small_bounds(monkeypatch):
+    monkeypatch.setattr(limits, "ATOMIC_COMMAND_KEYS_MAX", 100)
+    monkeypatch.setattr(limits, "ISOLATED_KEYS_MAX", 150)
+    monkeypatch.setattr(steps, "_ITEMS_PER_STEP", 64)
+
+
+def tagged(size=3, value="old"):
+    cluster = TransactionCluster(size)
+    client = cluster.client(1)
+    client.send(*[("SET", key, value) for key in KEYS], ("SADD", "b:tag", *KEYS))
+    client.reply()
+    client.call("FUNCTION", "LOAD", LIBRARY)
+    cluster.world.run(1_000)
+    return cluster
+
+
+def count(cluster, node):
+    return cluster.client(node).call("EXISTS", "b:tag", *KEYS)
+
+
+def leader_of(cluster):
+    return next(number for number, node in cluster.nodes.items() if node.groups.report()["leading"])
+
+
+def on_step(cluster, node, action, key, event):
+    """Call `event` once, right after the node has sent this step."""
+    put, events = cluster.nodes[node].put, [event]
+
+    def send(request, reply):
+        put(request, reply)
+        if events and request.step is not None and (request.step.action, request.key) == (action, key):
+            cluster.ports[node].call_soon(events.pop())
+
+    cluster.send_steps_by(node, send)
+    return events
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("size", [3, 5])
+@pytest.mark.parametrize("way", WAYS)
+def test_a_transaction_deletes_all_keys_of_a_tag(way, size):
+    cluster = tagged(size)
+    client = cluster.client(2)
+    client.send(*WAYS[way])
+    assert client.reply() in (1, [1] * (len(KEYS) + 1))
+    assert count(cluster, 3) == 0
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("way", WAYS)
+def test_a_replica_reads_the_keys_from_its_own_copies(way):
+    cluster = tagged()
+    cluster.sent.clear()
+    client = cluster.client(2)
+    client.send(*WAYS[way])
+    assert not isinstance(client.reply(), ReplyError)
+    assert sum(isinstance(message, Read) for _, _, message in cluster.sent) < 10
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(("action", "key"), [(PREPARE, b"150"), (COMMIT, b"000"), (APPLY, b"150")])
+@pytest.mark.parametrize("dies", ["leader", "coordinator", "both"])
+def test_a_death_leaves_all_keys_or_none(dies, action, key):
+    cluster = tagged()
+    leader = leader_of(cluster)
+    follower, survivor = (number for number in cluster.nodes if number != leader)
+    coordinator = leader if dies == "both" else follower
+    events = on_step(
+        cluster, coordinator, action, key, lambda: cluster.kill(leader if dies == "leader" else coordinator)
+    )
+    client = cluster.client(coordinator)
+    client.send(INVALIDATE)
+    cluster.run_until(lambda: not events)
+    if dies == "leader":
+        assert client.reply() == 1
+    cluster.run_until(lambda: not any(one.intent for one in cluster.pending()), 20_000)
+    outcomes = {PREPARE: [len(KEYS) + 1], COMMIT: [0, len(KEYS) + 1], APPLY: [0]}
+    assert count(cluster, survivor) in ([0] if dies == "leader" else outcomes[action])
+
+
+def test_recovery_does_not_ask_the_primary_for_each_intent(monkeypatch):
+    cluster, asked, send = tagged(), [], steps.send
+    events = on_step(cluster, 2, APPLY, b"001", lambda: cluster.kill(2))
+    monkeypatch.setattr(steps, "send", lambda node, put: asked.append(put.step.action) or send(node, put))
+    cluster.client(2).send(INVALIDATE)
+    cluster.run_until(lambda: not events and not any(one.intent for one in cluster.pending()), 20_000)
+    assert 0 < asked.count(CHECK) + asked.count(ABORT) <= 2 * limits.FAN_OUT_REQUESTS_MAX
+
+
+def test_a_write_after_the_script_has_read_its_copy_is_not_lost():
+    cluster = tagged()
+    script = "for number = 0, 269 do redis.call('APPEND', string.format('b:%03d', number), '+') end"
+    other, client = cluster.client(3), cluster.client(2)
+    events = on_step(cluster, 2, PREPARE, b"001", lambda: other.send(("SET", KEYS[-1], "new")))
+    assert client.call("EVAL", script, 0) is None and not events and other.reply() == b"OK"
+    assert client.call("MGET", KEYS[0], KEYS[-1]) == [b"old+", b"new+"]
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize(
+    ("setting", "keys_max", "bytes_max"),
+    [("transaction_keys_max", len(KEYS), 1 << 20), ("transaction_bytes_max", 1_000, 200_000)],
+)
+def test_beyond_a_limit_the_refusal_names_its_setting_and_needs_no_reads(way, setting, keys_max, bytes_max):
+    cluster = tagged(value="x" * 1_000)
+    cluster.server(2).database.limit_transactions(keys_max, bytes_max)
+    cluster.sent.clear()
+    client = cluster.client(2)
+    client.send(*WAYS[way])
+    assert setting in str(client.reply())
+    assert sum(isinstance(message, Read) for _, _, message in cluster.sent) < 10
+    assert not cluster.pending() and count(cluster, 1) == len(KEYS) + 1
+    cluster.server(2).database.limit_transactions(len(KEYS) + 1, 1 << 20)
+    client.send(*WAYS[way])
+    assert not isinstance(client.reply(), ReplyError)
+
+
+def test_a_script_gets_time_for_each_element_that_it_reads(monkeypatch):
+    monkeypatch.setattr(sandbox, "LONG_SCRIPT_MS_MAX", 0)
+    monkeypatch.setattr(sandbox, "LONG_SCRIPT_MS_PER_ITEM", 100)
+    client = TransactionCluster(1).client(1)
+    client.call("SADD", "b:jobs", *KEYS)
+    work = "for _ = 1, 2e6 do end "
+    assert client.call("EVAL", "redis.call('SMEMBERS', KEYS[1]) " + work + "return 1", 1, "b:jobs") == 1
+    assert "too long" in str(client.call("EVAL", work, 0))
+
+
+def test_a_script_gets_room_for_a_reply_up_to_the_setting():
+    cluster = TransactionCluster(1)
+    client, size = cluster.client(1), 7 << 20
+    client.call("SET", "b:k", bytes(size))
+    script = "local all = redis.call('MGET', KEYS[1], KEYS[1], KEYS[1], KEYS[1]) return redis.call('STRLEN', KEYS[1])"
+    assert client.call("EVAL", script, 1, "b:k") == size
+    cluster.server(1).database.limit_transactions(1_000, 3 * size)
+    assert "replies of at most" in str(client.call("EVAL", script, 1, "b:k"))
