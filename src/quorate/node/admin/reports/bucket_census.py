@@ -21,7 +21,7 @@ import msgspec
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, prefix_end
-from quorate.base.limits import MIB, SCAN_CHUNK_BYTES
+from quorate.base.limits import MIB, SCAN_CHUNK_BYTES, SCAN_WAIT_MS_MAX
 from quorate.base.ports import Space
 from quorate.base.ranges import STORED_BUCKET_BYTES_MAX
 from quorate.dynamo.gossip.answers import answers_with_own, serve
@@ -51,7 +51,8 @@ CHUNK_RECORDS: Final = 256
 SEEK_RECORDS: Final = 32
 """When deciding whether to yield to the event loop, one seek counts as much work as reading this many records."""
 PAGE_MS: Final = 500
-TIMEOUT_MS: Final = 4_000
+TIMEOUT_MS: Final = 15_000
+"""It is long because a member needs two seeks in each of its partitions, and the disk may be slow."""
 RUNNING_MAX: Final = 16
 
 
@@ -235,7 +236,7 @@ class BucketCensus(Component):
         self._work += records
         if self._work >= CHUNK_RECORDS or time.rest_ms():
             self._work = 0
-            await pause(self._ports, 0)
+            await pause(self._ports, min(time.rest_ms(), SCAN_WAIT_MS_MAX))
 
     async def _count_range(
         self, heads: list[tuple[bytes, int]], partition: int, position: bytes, end: bytes, tally: _Tally
@@ -259,7 +260,8 @@ class BucketCensus(Component):
         """Count one chunk of the records under `prefix`. Returns the key at which to continue, which may be in the next
         bucket. Empty if no key is left before `end`."""
         now_ms, bytes_max = self._ports.clock.wall_ms(), tally.size_bytes + SCAN_CHUNK_BYTES
-        for key, stored in self._ports.engine.scan(Space.DATA, start, end):
+        engine, is_large = self._ports.engine, tally.records >= CHUNK_RECORDS
+        for key, stored in (engine.bulk_scan if is_large else engine.scan)(Space.DATA, start, end):
             if not key.startswith(prefix):
                 return key
             tally.add(key, stored, now_ms)
