@@ -53,6 +53,12 @@ def test_the_other_nodes_announce_one_switch(cluster, fault):
     assert masters(cluster, 2, 3) == [address(2)] * 2
 
 
+def test_a_master_is_replaced_as_soon_as_its_connection_breaks(cluster):
+    assert masters(cluster, 2, 3) == [address(1)] * 2
+    cluster.kill(1)
+    assert masters(cluster, 2, 3) == [address(2)] * 2
+
+
 def test_a_node_that_is_cut_off_sends_its_clients_away_until_it_returns(cluster):
     assert masters(cluster, 3) == [address(1)]
     client = cluster.client(1)

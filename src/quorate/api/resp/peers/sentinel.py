@@ -60,8 +60,12 @@ class Sentinel:
             self._store.notifications.ask(PROBE, lambda answers: None)
 
     def when_chosen(self, resume: Callable[[None], None]) -> None:
-        """Call `resume` once `master` and `is_down` are valid. It waits only for the first probe of a candidate."""
+        """Call `resume` once `master` and `is_down` are valid. It waits for a probe only if a candidate is new or
+        has become unreachable. Clients ask as soon as their connection breaks, and some give up on a dead address."""
         self.watch()
+        for number, is_ready in list(self._is_ready.items()):
+            if is_ready and not self._store.reachable(number):
+                del self._is_ready[number]
         self._waiting.append(resume)
         self._choose()
 
