@@ -55,7 +55,7 @@ def scenes(monkeypatch: pytest.MonkeyPatch) -> list[Scene]:
 @pytest.mark.slow
 @pytest.mark.parametrize("trial", NEMESES)
 def test_a_trial_finds_nothing(trial: str) -> None:
-    if trial == "network":
+    if trial in ("network", "lost-host"):
         need("ip", "nft", "tc")
     report = run(trial, CYCLES.get(trial, 1))
     if not report.cycles and report.skipped:

@@ -53,8 +53,8 @@ class Disks:
     def restart(self, number: int) -> None:
         self.recorded[number] = RecordingEngine(self.engines[number], self.folder, NAMES[number])
 
-    def replay(self, *writes: WriteEntry) -> Replay:
-        replay = Replay(self.folder, NAMES, lambda key: (1, 2))
+    def replay(self, *writes: WriteEntry, hosts: dict[int, str] | None = None) -> Replay:
+        replay = Replay(self.folder, NAMES, lambda key: (1, 2), hosts)
         replay.run(writes, self.engines)
         return replay
 
@@ -104,6 +104,12 @@ def test_a_hint_counts_for_a_sloppy_write_only(disks: Disks) -> None:
     disks.hint(3, home=2)
     assert checks(disks.replay(acked(2, strict=False))) == []
     assert checks(disks.replay(acked(2, strict=True))) == ["W"]
+
+
+def test_two_workers_of_one_host_count_once(disks: Disks) -> None:
+    disks.store(1)
+    disks.hint(3, home=2)
+    assert checks(disks.replay(acked(2, strict=False), hosts={1: "a", 2: "b", 3: "a"})) == ["W"]
 
 
 def test_a_record_on_a_node_that_is_no_replica_does_not_count(disks: Disks) -> None:

@@ -198,15 +198,16 @@ class RealCluster:
         node_command: Sequence[str] = NODE_COMMAND,
         addresses: Callable[[int], tuple[str, int]] | None = None,
         launcher: Callable[[int], Sequence[str]] = lambda number: (),
+        workers: int = 1,
     ) -> None:
         """`addresses`: number → (host, base port), free ones on loopback by default; `launcher`: number → what stands
-        before the command that starts this node."""
+        before the command that starts this node. `workers`: how many nodes share a host's name."""
         self.folder = folder
         self.record = folder / "record"
         self.record.mkdir(parents=True)
         self._addresses = addresses or _free_addresses()
         self._node_command, self._launcher = node_command, launcher
-        self.cluster = _found(self._addresses)
+        self.cluster = _found(self._addresses, workers)
         self.ring = self.cluster.ring
         self._file = folder / "cluster.json"
         write_cluster_file(self._file, self.cluster)
@@ -245,6 +246,10 @@ class RealCluster:
     def names(self) -> dict[int, str]:
         return {number: node.name for number, node in self.nodes.items()}
 
+    @property
+    def hosts(self) -> dict[int, str]:
+        return {number: node.member.host for number, node in self.nodes.items()}
+
     def addresses(self) -> list[str]:
         return [node.member.client_address for node in self.nodes.values()]
 
@@ -282,14 +287,14 @@ class RealCluster:
         await asyncio.gather(*(node.close() for node in self.nodes.values()), return_exceptions=True)
 
 
-def _member(number: int, addresses: Callable[[int], tuple[str, int]]) -> Member:
+def _member(number: int, addresses: Callable[[int], tuple[str, int]], workers: int = 1) -> Member:
     host, port = addresses(number)
     client, http, peer = (f"{host}:{port + offset + number}" for offset in (0, 100, 200))
-    return Member(number, new_id(), f"n{number}", f"machine{number}", "", 1, peer, client, http)
+    return Member(number, new_id(), f"n{number}", f"machine{1 + (number - 1) // workers}", "", 1, peer, client, http)
 
 
-def _found(addresses: Callable[[int], tuple[str, int]]) -> ClusterFile:
-    members = [_member(number, addresses) for number in range(1, NODES + 1)]
+def _found(addresses: Callable[[int], tuple[str, int]], workers: int) -> ClusterFile:
+    members = [_member(number, addresses, workers) for number in range(1, NODES + 1)]
     return found_cluster(
         new_id(), members, NodeConfiguration(partitions=PARTITIONS, engine="rocksdb", password=new_id())
     )

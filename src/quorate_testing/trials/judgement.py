@@ -57,7 +57,7 @@ def judge(cluster: RealCluster, workload: Workload) -> tuple[list[Violation], Re
     """Everything that must not be; the nodes have ended, and the faults before them."""
     with ExitStack() as stack:
         engines = open_stores(cluster, stack)
-        replay = Replay(cluster.record, cluster.names, cluster.replicas)
+        replay = Replay(cluster.record, cluster.names, cluster.replicas, cluster.hosts)
         replay.run(workload.writes, engines)
         stores = {number: stored_in(engine, Space.DATA) for number, engine in engines.items()}
         violations = replay.violations

@@ -5,6 +5,7 @@ seed, and leaves no fault behind when it returns (`healing.py` starts what is do
     pause      SIGSTOP of one node or two for a moment or for seconds: connections stay, nobody answers
     slow       one node runs for only a fifth of the time
     reboot     two nodes are killed, and start as after a reboot; the second may stay off for long
+    lost-host  a host with two workers is cut off, takes writes, and loses power; the others must carry on
     restart    SIGTERM, which must end cleanly, and a start
     network    partitions, isolation, one-way cuts, loss, and delay where the machine can
     disk-full  one node's file system is filled; it must fence itself visibly, and the others must carry on
@@ -29,6 +30,7 @@ from quorate_testing.trials.ground import SmallDisk
 from quorate_testing.trials.namespaces import Namespaces
 from quorate_testing.trials.workload import Workload
 
+LOST_HOST: Final = "lost-host"
 FENCE_LIMIT_S: Final = 30.0
 CARRY_ON_WRITES: Final = 20
 CARRY_ON_LIMIT_S: Final = 30.0
@@ -142,6 +144,25 @@ async def reboot(scene: Scene) -> None:
         await _carry_on(scene, "two hosts have rebooted")
         await second.start()
         await second.wait_ready()
+        scene.cycled()
+
+
+async def lose_host(scene: Scene) -> None:
+    """The disks stay, because the judge needs them. Its check W finds a write that was acknowledged on one host."""
+    net, hosts = scene.network, scene.cluster.hosts
+    assert net is not None, "the trial has namespaces"
+    for _ in range(scene.cycles):
+        host = hosts[scene.rng.choice((1, 3))]  # The fifth node has a host to itself.
+        workers = [node for node in scene.cluster.nodes.values() if node.member.host == host]
+        await scene.load(0.1, 0.6)
+        await net.split([worker.number for worker in workers])
+        await scene.load(3.0, 5.0)  # Long enough for the workers to give up their peers, and to look for fallbacks.
+        for worker in workers:
+            await worker.lose_power()
+        await net.heal()
+        scene.count("lost host")
+        await _carry_on(scene, "a host with two workers is lost")
+        await scene.cluster.start_all()
         scene.cycled()
 
 
@@ -317,6 +338,7 @@ NEMESES: Final[dict[str, Callable[[Scene], Awaitable[None]]]] = {
     "pause": pause,
     "slow": slow,
     "reboot": reboot,
+    LOST_HOST: lose_host,
     "restart": restart,
     "network": network,
     "disk-full": disk_full,

@@ -3,7 +3,7 @@
 The simulator's `Observer` is told of every change and so learns the dots of all writes; on the way it checks records
 and dots. Three more things are judged here, since here one knows what every disk held at that moment:
 
-W      when a client was told "done", W nodes held the write, as replicas or (unless it was strict) in hints;
+W      when a client was told "done", W hosts held the write, as replicas or (unless it was strict) in hints;
 hint   a hint goes only when its home holds what it said;
 store  what an incarnation left behind is what the next one found: a change that the engine took is there after a kill.
 
@@ -38,9 +38,19 @@ Contents = dict[Space, dict[bytes, bytes]]
 
 
 class Replay:
-    """All disks over the whole trial. `names`: member number → name; `replicas`: storage key → who holds it."""
+    """All disks over the whole trial. `names`: member number → name; `replicas`: storage key → who holds it.
 
-    def __init__(self, folder: Path, names: Mapping[int, str], replicas: Callable[[bytes], Sequence[int]]) -> None:
+    `hosts`: member number → host. By default each member has its own.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        names: Mapping[int, str],
+        replicas: Callable[[bytes], Sequence[int]],
+        hosts: Mapping[int, str] | None = None,
+    ) -> None:
+        self._hosts = hosts or names
         self._folder = folder
         self._names = names
         self._replicas = replicas
@@ -134,9 +144,10 @@ class Replay:
 
     def _acknowledged(self, write: WriteEntry, ack: Ack) -> None:
         dots = self.observer.acked_dots(write, ack.clock)
-        counts = [len(self._holders(write.storage_key, dot, write.strict)) for dot in dots]
+        holders = [self._holders(write.storage_key, dot, write.strict) for dot in dots]
+        counts = [len({self._hosts[number] for number in numbers}) for numbers in holders]
         if dots and max(counts) < write.w:
-            kind = "replicas" if write.strict else "nodes"
+            kind = "replicas" if write.strict else "hosts"
             message = f"write #{write.number} of {write.storage_key!r} was acknowledged with w={write.w}, and then"
             self.violations.append(Violation("W", f"{message} {max(counts)} {kind} held any of {dots}"))
 

@@ -31,7 +31,7 @@ from quorate_testing.trials.cluster import NODE_COMMAND, NODES, RealCluster
 from quorate_testing.trials.ground import Skipped, SmallDisk, small_disk
 from quorate_testing.trials.judgement import judge
 from quorate_testing.trials.namespaces import Namespaces, namespaces
-from quorate_testing.trials.nemesis import NEMESES, Scene
+from quorate_testing.trials.nemesis import LOST_HOST, NEMESES, Scene
 from quorate_testing.trials.registers import RegisterLoad
 from quorate_testing.trials.transactions import TransactionTrial
 from quorate_testing.trials.workload import CLIENTS_DEFAULT, Workload
@@ -99,6 +99,8 @@ def ground_for(trial: str, folder: Path) -> Iterator[Ground]:
     """What this trial needs beyond processes; raises `Skipped` if it is not to be had."""
     with ExitStack() as stack:
         network = stack.enter_context(namespaces(NODES)) if trial == "network" else None
+        if trial == LOST_HOST:
+            network = stack.enter_context(namespaces(NODES, delays=False))
         if trial == TRANSACTIONS:
             network = stack.enter_context(namespaces(NODES + 1, delays=False))  # One more node joins.
         disk = stack.enter_context(small_disk(folder / f"n{NODES}")) if trial == "disk-full" else None
@@ -134,6 +136,7 @@ async def _on(ground: Ground, folder: Path, options: Options, report: Report, sa
         options.node_command,
         addresses=network.address if network is not None else None,
         launcher=network.launcher if network is not None else _here,
+        workers=2 if options.trial == LOST_HOST else 1,
     )
     streams = Streams(options.seed)
     workload = Workload(cluster, streams, options.clients, wall_is_true=options.trial != "clock")
