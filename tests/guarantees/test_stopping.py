@@ -1,8 +1,11 @@
-"""A stopping node hands out no jobs, and lets workers record those that they have."""
+"""A stopping node lets workers record their jobs, and a node is ready only when the next may stop."""
 
 import pytest
+from msgspec.structs import replace
 
+from quorate.dynamo.requests import PutResult
 from tests.planted_bugs import caught
+from tests.unit import small_cluster
 from tests.unit.isolated_sessions import Clients
 from tests.unit.resp_session import Session, command
 
@@ -54,3 +57,26 @@ def test_a_transaction_that_was_queued_before_the_stop_runs_whole():
 def test_it_is_noticed_if_a_stopping_node_pops():
     with caught("a-stopping-node-pops"):
         test_a_pop_closes_its_connection_after_the_earlier_replies()
+
+
+def test_the_next_node_may_stop_although_a_cached_dns_name_has_hidden_a_peer(monkeypatch):
+    member = small_cluster.member
+    monkeypatch.setattr(small_cluster, "member", lambda n, region: replace(member(n, region), peer_address=f"n{n}:1"))
+    cluster = small_cluster.SmallCluster()
+    cluster.kill(2)
+    cluster.boot(2)
+    cluster.connect(1, 2)
+    for second in range(60):
+        cluster.world.run(1_000)
+        if not cluster.nodes[2].lacking():
+            break
+        if second == 30:
+            cluster.connect(2, 3)
+    cluster.kill(1)
+    assert isinstance(cluster.put(2, b"k", b"v"), PutResult)
+
+
+@pytest.mark.sources
+def test_it_is_noticed_if_a_node_does_not_outwait_dns(monkeypatch):
+    with caught("a-node-does-not-outwait-dns"):
+        test_the_next_node_may_stop_although_a_cached_dns_name_has_hidden_a_peer(monkeypatch)

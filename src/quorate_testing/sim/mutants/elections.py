@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from quorate.api.resp.listener import RespListener
-from quorate.node.admin.reports.readiness import Readiness
+from quorate.dynamo.quorum.forward import ForwardOperation
+from quorate.node.admin.reports.readiness import PATIENCE_MS, Readiness
 from quorate.node.consistent.groups.election import SILENT_MS, Election
 from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.groups.loads import Loads
+from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.votes import RegisterVotes
 from quorate_testing.sim.mutants.groups import CHECKS, SCENARIO
 from quorate_testing.sim.mutants.patches import Patches
@@ -47,6 +49,15 @@ def load_is_taken_for_silence(patches: Patches) -> None:
     patches.replace(Election, "_silence_ms", lambda self: SILENT_MS)
 
 
+@mutant("Followers forward without limit to a slow leader.", ("A",), unseen_because=ONLY_SLOWER)
+def followers_shed_no_load(patches: Patches) -> None:
+    def finish(self: Any, result: Any) -> None:
+        self.policy.measures_load = False
+        genuine(self, result)
+
+    genuine = patches.replace(ForwardOperation, "_finish", finish)
+
+
 @mutant("A voter that keeps stalling takes the lead.", ("A",), unseen_because=ONLY_SLOWER)
 def a_stalling_voter_takes_the_lead(patches: Patches) -> None:
     patches.replace(Election, "has_stalled_within", lambda self, period_ms: False)
@@ -65,6 +76,16 @@ def a_node_is_ready_without_its_votes(patches: Patches) -> None:
 @mutant("A restarted node is ready before it has its groups' writes.", ("A",), unseen_because=ONLY_SLOWER)
 def a_node_is_ready_before_it_catches_up(patches: Patches) -> None:
     patches.replace(Loads, "is_catching_up", lambda self: False)
+
+
+@mutant("A restarted node is ready while a cached DNS name hides a peer.", ("A",), unseen_because=ONLY_SLOWER)
+def a_node_does_not_outwait_dns(patches: Patches) -> None:
+    patches.replace(Readiness, "_patience_ms", lambda self: PATIENCE_MS)
+
+
+@mutant("A stopping node keeps the lead until it is gone.", ("A",), unseen_because=ONLY_SLOWER)
+def a_stopping_node_keeps_the_lead(patches: Patches) -> None:
+    patches.replace(Groups, "hand_over", lambda self: True)
 
 
 @mutant("A stopping node hands out jobs that workers cannot record.", CHECKS, unseen_because=SCENARIO)

@@ -143,7 +143,7 @@ def an_incomplete_leader_trusts_its_storage(patches: Patches) -> None:
     patches.replace(Loads, "is_complete", lambda self, key, scheme: True)
 
 
-@mutant("A plan's new replicas do not get what the former group writes meanwhile.", CHECKS, CHANGING, WHY)
+@mutant("A plan's new replicas do not get what the former group writes meanwhile.", CHECKS, CHANGING, WHY, SCENARIO)
 def a_group_copies_nothing_to_its_successors(patches: Patches) -> None:
     async def copy(self: Any, key: bytes, body: bytes) -> bool:
         return True

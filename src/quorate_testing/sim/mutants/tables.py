@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from quorate.data.tables import completions, streams, writes
+from quorate.data.tables.catalog import Catalog
 from quorate.node.queries.indexes.entries import IndexEntries
 from quorate.node.queries.indexes.feed_list import Feed
 from quorate_testing.sim.mutants.patches import Patches
@@ -65,3 +66,15 @@ def a_retry_deletes_the_next_table(patches: Patches) -> None:
     patches.replace(
         completions, "table_to_delete", lambda session, catalog, name, _: find(session, catalog, name, None)
     )
+
+
+@mutant(
+    "A retried CreateTable is refused because of its first attempt.",
+    ("once",),
+    unseen_because="no seed repeats a creation",
+)
+def a_retry_finds_its_own_table_in_use(patches: Patches) -> None:
+    def create(self: Catalog, session: Any, table: Any, is_retry: bool = False) -> Any:
+        return genuine(self, session, table)
+
+    genuine = patches.replace(Catalog, "create", create)

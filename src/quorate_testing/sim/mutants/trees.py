@@ -74,15 +74,11 @@ def exchanges_go_one_way(patches: Patches) -> None:
     "records are deleted only after `grace`, or when a node is no longer a replica",
 )
 def trees_do_not_hear_of_removals(patches: Patches) -> None:
-    def remove(self: Any, key: bytes, digest: int, callback: Any, argument: Any) -> bool:
-        stored = self.read(key)
-        if stored is None or stored[0] != digest:
-            return False
+    def remove_read(self: Any, key: bytes, stored: Any, callback: Any, argument: Any) -> None:
         self._cache.forget(key)
         self._commits.put(key, None, False, callback, argument)
-        return True
 
-    patches.replace(RecordStore, "remove", remove)
+    patches.replace(RecordStore, "remove_read", remove_read)
 
 
 @mutant(

@@ -225,6 +225,13 @@ def test_table_operations_succeed_when_repeated_at_another_node(cluster: TableCl
         assert [status(operation, request, *attempt) for attempt in attempts] == [200, 200, 400], operation
 
 
+@pytest.mark.sources
+@pytest.mark.extended
+def test_it_is_noticed_if_a_retry_finds_its_own_table_in_use(cluster):
+    with caught("a-retry-finds-its-own-table-in-use"):
+        test_table_operations_succeed_when_repeated_at_another_node(cluster)
+
+
 @pytest.mark.extended
 def test_a_retried_deletion_spares_a_new_table_of_the_same_name(cluster):
     for node in 1, 2:

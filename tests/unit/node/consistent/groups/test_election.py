@@ -118,3 +118,7 @@ def test_each_scenario_notices_its_bug():
         test_the_first_voter_takes_the_lead_back_only_after_its_stalls_have_ended()
     with caught("a-deposed-leader-does-not-back-off"):
         test_voters_that_all_fail_as_leaders_back_off()
+    with caught("followers-shed-no-load"):
+        test_a_follower_sheds_load_if_the_leader_is_slow()
+    with caught("a-stopping-node-keeps-the-lead"):
+        test_a_stopping_node_hands_over_its_lead_for_good()

@@ -6,6 +6,7 @@ import pytest
 from hiredis import ReplyError
 
 from quorate.base.failure import Failure
+from quorate.interface.store import MembershipChange
 from quorate.replica.registers.messages import Accept, GroupMessage
 from tests.planted_bugs import caught
 from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
@@ -108,10 +109,24 @@ def test_a_change_right_after_a_reboot_does_not_advise_giving_up_a_living_node()
     assert not isinstance(result, Failure) or "--lost" not in result.message
 
 
+def test_a_join_finishes_with_one_member_lost_and_another_rebooted():
+    """Past its second stage a join cannot be aborted, and each former group needs a majority to hand over."""
+    cluster = GroupCluster(size=5)
+    cluster.kill(2)
+    cut_power(cluster, 3)
+    cluster.come_back(3)
+    cluster.world.run(3_000)
+    cluster.begin(1, MembershipChange("join", cluster.wait_to_join(6).name))
+    cluster.run_until(cluster.steady, 90_000)
+    assert cluster.values_at(6) == [b"0", b"0"]
+
+
 @pytest.mark.sources
 def test_each_scenario_notices_its_bug():
     with caught("a-rebooted-voter-waits-for-ever"):
         test_two_of_three_serve((2, 3))
+    with caught("a-rebooted-voter-waits-for-ever"):
+        test_a_join_finishes_with_one_member_lost_and_another_rebooted()
     with caught("a-rebooted-voter-does-not-wait"):
         test_a_rebooted_voter_waits_for_a_connected_one()
     with caught("unsynced-entries-are-applied"):
