@@ -21,7 +21,7 @@ from quorate.cli.output.tables import show_table
 from quorate_testing.cli.sim_batch import simulate
 from quorate_testing.cli.sim_story import shrink_and_tell, tell
 from quorate_testing.sim.element_client import CLIENTS_MAX
-from quorate_testing.sim.faults.kinds import ALL_KINDS, KINDS
+from quorate_testing.sim.faults.kinds import ALL_KINDS, KINDS, SETS
 from quorate_testing.sim.mixed import features as mixed
 from quorate_testing.sim.mutants.registry import ALIASES, mutants
 from quorate_testing.sim.options import SimOptions
@@ -43,7 +43,8 @@ def _listed(text: str | None, known: tuple[str, ...], what: str) -> tuple[str, .
 
 
 def _fault_kinds(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
-    return KINDS if text is None else _listed(text, ALL_KINDS, "fault")
+    names = KINDS if text is None else _listed(text, (*SETS, *ALL_KINDS), "fault")
+    return tuple(dict.fromkeys(kind for name in names for kind in SETS.get(name, (name,))))
 
 
 def _features(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
@@ -125,8 +126,8 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
     "--faults",
     callback=_fault_kinds,
     metavar="A,B,…",
-    help="Kinds that may occur, or 'none'. Default: all but 'bad block', 'failover', 'reboot two', 'slow host' "
-    "and 'blackout' (for transactions).",
+    help="Kinds that may occur, or 'none'. 'hosts' stands for 'blackout', 'reboot two', 'slow host' and 'lost host'. "
+    "'default' is all but these, 'bad block' and 'failover'.",
 )
 @click.option("--skip", callback=_fault_names, metavar="F1-F9,M2", help="Single faults that are not to happen.")
 @click.option("--mutant", callback=_mutant, default="", metavar="NAME", help="Plant this bug, which a check must find.")

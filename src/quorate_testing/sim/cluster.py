@@ -385,6 +385,14 @@ class Cluster:
         self.network.process_died(machine.number, silently)
         self.on_death(machine.number)
 
+    def counters(self) -> dict[str, int]:
+        """What all nodes have counted, including the processes that have ended."""
+        sums = dict(self.reached)
+        for machine in self.machines.values():
+            if machine.node is not None:
+                add_counts(sums, counters_of(machine.node))
+        return dict(sorted(sums.items()))
+
     def whole(self) -> bool:
         """Is every member ready, running, told of the ring, and connected to every other?"""
         members = self.awaited()

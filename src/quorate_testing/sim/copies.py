@@ -69,6 +69,15 @@ class Copies:
         taken_over = {home for home, clock in self.redirected.get(stored_key, ()) if covers(clock, dot)} - {*holders}
         return len({*hinting, *(member for member in holders if member in all_replicas)}) + len(taken_over)
 
+    def holders(self, stored_key: bytes, dot: Dot) -> list[int]:
+        """All members that hold the event `dot` durably, in a record or in a hint."""
+        return [
+            member
+            for member in self._disks
+            if covers(self._durable_clock(member, stored_key), dot)
+            or any(covers(clock, dot) for clock in self._durable_hints(member, stored_key, ""))
+        ]
+
     def home_knows(self, home: int, stored_key: bytes, clock: VersionVector) -> bool:
         """Does the replica `home` durably hold all of `clock`?"""
         return descends(self._durable_clock(home, stored_key), clock)
@@ -103,7 +112,12 @@ class Copies:
         return True
 
     def can_lose(
-        self, acked_clocks: Mapping[bytes, VersionVector], victim: int, wiped: bool, others_may_lose_unsynced: bool
+        self,
+        acked_clocks: Mapping[bytes, VersionVector],
+        victim: int,
+        wiped: bool,
+        others_may_lose_unsynced: bool,
+        lost_too: Sequence[int] = (),
     ) -> bool:
         """Would every acknowledged event still be on another disk if `victim` lost its disk, or its unsynced data?
 
@@ -118,15 +132,15 @@ class Copies:
         }
         data, hints = unsynced[victim]
         hinted = {key[2:] for key in hints}
-        region = self._region_of(victim)
+        region, absent = self._region_of(victim), {*self.leaving, *self.gone, *lost_too}
         for stored_key, acked in acked_clocks.items():
             if not wiped and stored_key not in data and stored_key not in hinted:
                 continue
             kept: list[VersionVector] = []
             elsewhere: list[VersionVector] = []
             for member in self._disks:
-                if (member != victim or not wiped) and member not in self.leaving and member not in self.gone:
-                    clocks = self._clocks_without(member, stored_key, *unsynced[member], victim)
+                if (member != victim or not wiped) and member not in absent:
+                    clocks = self._clocks_without(member, stored_key, *unsynced[member], (victim, *lost_too))
                     (kept if self._region_of(member) == region else elsewhere).extend(clocks)
             # What a region has, it has to keep, for its own readers. What it does not have yet may be elsewhere.
             held = join(self.knows(victim, stored_key), self.hinted_clock(victim, stored_key, victim))
@@ -138,7 +152,7 @@ class Copies:
         return True
 
     def _clocks_without(
-        self, member: int, stored_key: bytes, data: Before, hints: Before, victim: int
+        self, member: int, stored_key: bytes, data: Before, hints: Before, victims: Container[int]
     ) -> list[VersionVector]:
         """What `member` surely keeps of a key: `data` and `hints` tell what the loss of unsynced batches leaves."""
         values = self._disks[member].values
@@ -149,7 +163,7 @@ class Copies:
         for home in self._disks if values[Space.HINTS] else ():
             key = hint_key(home, stored_key)
             hint = readable_hint(key, values[Space.HINTS].get(key))
-            if hint is None or home == victim or key in hints:
+            if hint is None or home in victims or key in hints:
                 continue
             clocks.append(hinted_clock(hint))
         return clocks

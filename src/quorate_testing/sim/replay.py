@@ -11,6 +11,7 @@ from collections.abc import Iterable
 import msgspec
 
 from quorate.base.errors import CallerError
+from quorate_testing.sim.faults.kinds import SETS
 from quorate_testing.sim.options import SimOptions
 
 SKIPPED_MAX = 100_000
@@ -48,13 +49,20 @@ def replay_command(seed: int, options: SimOptions) -> str:
     if options.features:
         words.append(f"--features '{','.join(options.features)}'")
     if options.faults != defaults.faults:
-        words.append(f"--faults '{','.join(options.faults) or 'none'}'")
+        words.append(f"--faults '{_abbreviated(options.faults)}'")
     if options.skipped:
         words.append(f"--skip {ranges_of(options.skipped)}")
     assert {*_DIRECT, "small_pages", "slow_reads", "features", "faults", "skipped"} == set(
         msgspec.structs.asdict(options)
     ), "an option that it does not tell"
     return " ".join(words)
+
+
+def _abbreviated(kinds: tuple[str, ...]) -> str:
+    text = f",{','.join(kinds)},"
+    for name, members in SETS.items():
+        text = text.replace(f",{','.join(members)},", f",{name},")
+    return text.strip(",")
 
 
 def ranges_of(names: Iterable[str]) -> str:

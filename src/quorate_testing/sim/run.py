@@ -25,7 +25,7 @@ from quorate.node.common.parts.cross_region import FAR_TIMEOUT_MS
 from quorate_testing.sim.availability import Availability
 from quorate_testing.sim.bucket_generations.run import BucketSimulation
 from quorate_testing.sim.changes import Changes
-from quorate_testing.sim.cluster import Cluster, Machine, add_counts, counters_of
+from quorate_testing.sim.cluster import Cluster, Machine, add_counts
 from quorate_testing.sim.days import AROUND_MS
 from quorate_testing.sim.faults.kinds import MEMBERSHIP, ONE_DOWN, PROPERTIES
 from quorate_testing.sim.faults.schedule import Faults
@@ -249,10 +249,7 @@ class Simulation:
         self.violations.append(Violation(check, message))
 
     def _reached(self) -> dict[str, int]:
-        sums = dict(self.cluster.reached)
-        for machine in self.cluster.machines.values():
-            if machine.node is not None:
-                add_counts(sums, counters_of(machine.node))
+        sums = self.cluster.counters()
         sums["fenced by their disks"] = self.fence_check.fenced
         sums["siblings collected"] = self.cluster.graves.collected
         add_counts(sums, self.changes.counts)

@@ -14,7 +14,7 @@ from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings, BucketTable, Durability, copies_for
 from quorate_testing.sim.element_client import BUCKET_ELEMENTS
 from quorate_testing.sim.element_client import CLIENTS_MAX as ELEMENT_CLIENTS_MAX
-from quorate_testing.sim.faults.kinds import MEMBERSHIP, PROPERTIES, enabled
+from quorate_testing.sim.faults.kinds import BLACKOUT, LOST_HOST, MEMBERSHIP, PROPERTIES, enabled
 from quorate_testing.sim.layout import REGIONS, Layout
 from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.random_streams import SeededRng, Streams
@@ -111,7 +111,7 @@ def choose(streams: Streams, options: SimOptions) -> Choices:
     strict += (BUCKET_ELEMENTS,) if of_elements.chance(0.5) else ()
     last_write_wins += (BUCKET_ELEMENTS,) if of_elements.chance(0.3) else ()
     nodes = 1 if grows else sum(regions) or nodes
-    layout = _layout(streams.stream("options", "layout"), nodes)
+    layout = _layout(streams.stream("options", "layout"), nodes, LOST_HOST in enabled(options.faults, streams))
     if regions:
         layout = msgspec.structs.replace(layout, members_on_host=1, regions=regions, distances_ms=distances_ms)
     of_clients = streams.stream("options", "clients")
@@ -158,9 +158,15 @@ def _regions(rng: SeededRng, options: SimOptions) -> tuple[tuple[int, ...], tupl
     return (tuple(sizes[:count]) if several else ()), distances_ms
 
 
-def _layout(rng: SeededRng, nodes: int) -> Layout:
-    shared = rng.chance(0.3) and nodes >= MEMBERS_ON_SHARED_HOSTS_MIN
+def _layout(rng: SeededRng, nodes: int, wants_workers: bool) -> Layout:
+    shared = (rng.chance(0.3) or wants_workers) and nodes >= MEMBERS_ON_SHARED_HOSTS_MIN
     return Layout(rng.choice(PARTITIONS), members_on_host=2 if shared else 1, zones=rng.choice((1, 1, 2, 3)))
+
+
+def durability_of(streams: Streams, options: SimOptions) -> Durability:
+    """For the mixed and buckets workloads. Their blackouts take unsynced writes only with `fsync`."""
+    needs_syncs = BLACKOUT in options.faults and streams.stream("options", "durability").chance(0.7)
+    return options.durability or ("fsync" if needs_syncs else "os")
 
 
 def has_bursts(streams: Streams, options: SimOptions) -> bool:

@@ -346,6 +346,19 @@ class Workload:
                 self.violations.append(Violation("W", f"{message} {copies} durable copies of its dots {dots}"))
             if entry.everywhere:
                 self._check_every_region(entry, dots)
+            if entry.w > 1 and self.cluster.layout.members_on_host > 1:
+                self._check_hosts(entry, dots)
+
+    def _check_hosts(self, entry: WriteEntry, dots: list[Dot]) -> None:
+        """If the key's replicas are on different hosts, the write must be on more than one host."""
+        cluster, key = self.cluster, entry.storage_key
+        machines, replicas = cluster.machines, cluster.replicas(key)
+        if cluster.ring.transition is not None or cluster.still_damaged(key):
+            return
+        hosts = {machines[member].own.host for dot in dots for member in cluster.copies.holders(key, dot)}
+        if len(hosts) == 1 < len(replicas) == len({machines[replica].own.host for replica in replicas}):
+            message = f"write #{entry.number} of {key!r} is acknowledged with w={entry.w}, and only {hosts} has it"
+            self.violations.append(Violation("W", message))
 
     def _check_every_region(self, entry: WriteEntry, dots: list[Dot]) -> None:
         """With w=each, has a majority of each region it?"""

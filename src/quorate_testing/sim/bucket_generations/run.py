@@ -26,6 +26,8 @@ from quorate.values.requests import PutRequest
 from quorate_testing.sim.bucket_generations.model import Model, Period, Read, Write
 from quorate_testing.sim.bucket_generations.single_keys import ANSWERED_WITHIN_MS, SingleKeys, put
 from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.faults.hosts import HostFaults
+from quorate_testing.sim.faults.kinds import BLACKOUT, REBOOT_TWO, SLOW_HOST
 from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.processes import ProcessFaults
 from quorate_testing.sim.faults.scene import Scene, Stakes
@@ -37,11 +39,15 @@ from quorate_testing.sim.observer import Observer
 from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.random_streams import Streams
 from quorate_testing.sim.slow_reads import has_slow_reads
+from quorate_testing.sim.swarm import durability_of
 from quorate_testing.sim.trace import Trace
 from quorate_testing.sim.tree_check import check_all_trees
 
 BUCKET: Final = b"b"
-FAULTS: Final = ("kill", "restart", "pause", "partition", "isolate", "one way", "reset", "slow node", "loss")
+FAULTS: Final = (
+    *("kill", "restart", "pause", "partition", "isolate", "one way", "reset", "slow node", "loss"),
+    *(BLACKOUT, BLACKOUT, REBOOT_TWO, SLOW_HOST),
+)
 KINDS: Final[tuple[Conflicts, ...]] = ("siblings", "lww", "none")
 SECONDS_PER_ROUND: Final = 3
 SEPARATED_MS: Final = 4_500
@@ -60,7 +66,9 @@ class BucketSimulation:
         self.cluster = Cluster(
             nodes=options.nodes or rng.choice((3, 4, 5)),
             # Strict, so that every read meets every acknowledged write.
-            defaults=BucketProperties(conflicts=rng.choice(KINDS), strict=True),
+            defaults=BucketProperties(
+                conflicts=rng.choice(KINDS), strict=True, durability=durability_of(streams, options)
+            ),
             loop=self.loop,
             streams=streams,
             trace=self.trace,
@@ -72,7 +80,9 @@ class BucketSimulation:
         stakes = Stakes(History(), dict, [], lambda rng: rng.choice(self.names()))
         self._scene = Scene(self.cluster, stakes, streams, self.trace, options.skipped)
         self._links = LinkFaults(self._scene)
-        self._inject = {**ProcessFaults(self._scene).injectors(), **self._links.injectors()}
+        processes = ProcessFaults(self._scene)
+        hosts = HostFaults(self._scene, processes)
+        self._inject = {**processes.injectors(), **hosts.injectors(), **self._links.injectors()}
         self._operator = Operator(self.cluster)
         self._model = Model()
         self._single_keys = SingleKeys(self.cluster, self._operator, streams.stream("single keys"))
@@ -116,6 +126,7 @@ class BucketSimulation:
             operations={"get ok": len(self._model.reads), "put": len(self._model.writes)},
             faults=dict(sorted(self._scene.counts.items())),
             violations=self.found()[:VIOLATIONS_MAX],
+            reached=self.cluster.counters(),
             nodes=len(self.cluster.machines),
             occurred=list(self._scene.happened),
         )

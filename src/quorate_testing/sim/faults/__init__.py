@@ -1,4 +1,4 @@
-"""The faults of a run, by subject: `processes`, `links`, `hardware`, and the `schedule` that draws them.
+"""The faults of a run, by subject: `processes`, `hosts`, `links`, `hardware`, and the `schedule` that draws them.
 
 Only the names of the kinds are to be had from here, so that whoever needs no more loads no cluster.
 """

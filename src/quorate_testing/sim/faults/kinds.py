@@ -18,6 +18,7 @@ BLACKOUT: Final = "blackout"
 FAILOVER: Final = "failover"
 REBOOT_TWO: Final = "reboot two"
 SLOW_HOST: Final = "slow host"
+LOST_HOST: Final = "lost host"
 DISK_FULL: Final = "disk full"
 DISK_ERROR: Final = "disk error"
 READ_ONLY: Final = "read only"
@@ -67,7 +68,10 @@ KINDS: Final = (
     *OF_REGIONS,
 )
 """Those that a run draws from by default."""
-ALL_KINDS: Final = (*KINDS, BAD_BLOCK, BLACKOUT, FAILOVER, REBOOT_TWO, SLOW_HOST)
+OF_HOSTS: Final = (BLACKOUT, REBOOT_TWO, SLOW_HOST, LOST_HOST)
+ALL_KINDS: Final = (*KINDS, BAD_BLOCK, FAILOVER, *OF_HOSTS)
+SETS: Final = {"none": (), "default": KINDS, "hosts": OF_HOSTS}
+"""Names that `--faults` accepts for several kinds at once."""
 
 
 def enabled(kinds: Sequence[str], streams: Streams) -> list[str]:

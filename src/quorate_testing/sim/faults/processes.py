@@ -7,10 +7,9 @@ between two turns of one moment, such as between a commit and the frames that fo
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 
 from quorate_testing.sim.disk import Picture
-from quorate_testing.sim.faults.kinds import MEMBERSHIP, ONE_DOWN, REBOOT_TWO, SLOW_HOST
+from quorate_testing.sim.faults.kinds import MEMBERSHIP, ONE_DOWN
 from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
 from quorate_testing.sim.loop import Process
 from quorate_testing.sim.random_streams import SeededRng
@@ -33,8 +32,6 @@ class ProcessFaults:
             "wipe": self._wipe,
             "homes": self._write_replicas,
             "pause": self._pause,
-            REBOOT_TWO: self._reboot_two,
-            SLOW_HOST: self._slow_host,
             ONE_DOWN: self._one_down,
         }
 
@@ -91,38 +88,6 @@ class ProcessFaults:
         if self._scene.lose_power(victim, fault):
             self._back(victim, fault.rng)
 
-    def _reboot_two(self, fault: Occurrence) -> str:
-        """Cut the power of two machines. One stays off for so long that the other must vote without it."""
-        rng, scene, cluster = fault.rng, self._scene, self._scene.cluster
-        members = cluster.awaited()
-        if len(members) < 2 or not cluster.whole() or cluster.bootstrap() or not all(map(cluster.remembers, members)):
-            return ""
-        victims = rng.sample(members, 2)
-        for victim, absence_ms in zip(
-            victims, (rng.uniform(20.0, 2_000.0), rng.uniform(15_000.0, 30_000.0)), strict=True
-        ):
-            if not scene.power_promised:  # Only a blackout may take acknowledged writes.
-                cluster.machines[victim].disk.write_back()
-            if cluster.lose_power(victim):
-                scene.history.unsynced_losses_us.append(cluster.loop.now_us)
-            scene.later(absence_ms, partial(self.start, victim))
-        return f"{victims}"
-
-    def _slow_host(self, fault: Occurrence) -> str:
-        """Let a process run for only a fifth of the time, like a host that swaps."""
-        rng, cluster = fault.rng, self._scene.cluster
-        victim, period_ms, periods = self._scene.victim(rng), rng.uniform(200.0, 1_500.0), 3 + rng.below(10)
-        if not victim:
-            return ""
-
-        def pause() -> None:
-            if (process := cluster.machines[victim].process) is not None:
-                self._pause_for(victim, process, 0.8 * period_ms)
-
-        for period in range(periods):
-            self._scene.later(period * period_ms, pause)
-        return f"n{victim}, {periods} times in {periods * period_ms:.0f} ms"
-
     def hit(self, victim: int, how: str, fault: Occurrence) -> None:
         """Kill a member, cut its power, or take its disk, as far as that is allowed now."""
         machine = self._scene.cluster.machines[victim]
@@ -131,7 +96,7 @@ class ProcessFaults:
         if how == "power":
             self._lose_power(victim, fault)
         elif how == "wipe" and self._scene.can_lose_disk(victim):
-            self._lose_disk(victim, fault.rng)
+            self.lose_disk(victim, fault.rng)
         else:
             self._scene.cluster.kill(victim)
             self._back(victim, fault.rng)
@@ -163,7 +128,7 @@ class ProcessFaults:
         victim = self._scene.victim(rng)
         if not victim or not self._scene.can_lose_disk(victim):
             return ""
-        self._lose_disk(victim, rng)
+        self.lose_disk(victim, rng)
         return f"n{victim}"
 
     def take_snapshots(self) -> dict[int, Picture]:
@@ -180,7 +145,7 @@ class ProcessFaults:
         self._back(victim, fault.rng)
         return f"n{victim}"
 
-    def _lose_disk(self, victim: int, rng: SeededRng) -> None:
+    def lose_disk(self, victim: int, rng: SeededRng) -> None:
         self._scene.history.losses_us.append(self._scene.cluster.loop.now_us)
         self._scene.history.wipes_us.append(self._scene.cluster.loop.now_us)
         self._scene.cluster.wipe(victim)
@@ -214,9 +179,9 @@ class ProcessFaults:
     def _paused(self, victim: int, process: Process, rng: SeededRng) -> str:
         long = rng.chance(0.15)
         pause_ms = rng.uniform(3_000.0, 20_000.0) if long else rng.uniform(20.0, 3_000.0)
-        return self._pause_for(victim, process, pause_ms)
+        return self.pause_for(victim, process, pause_ms)
 
-    def _pause_for(self, victim: int, process: Process, pause_ms: float) -> str:
+    def pause_for(self, victim: int, process: Process, pause_ms: float) -> str:
         until_us = self._scene.cluster.loop.now_us + int(pause_ms * 1000)
         process.pause(until_us)
         self._scene.cluster.network.process_paused(victim, until_us)

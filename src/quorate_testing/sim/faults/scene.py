@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from quorate.dynamo.versions.record import VersionVector
 from quorate_testing.sim.cluster import Cluster
-from quorate_testing.sim.faults.kinds import DISK_ERROR
+from quorate_testing.sim.faults.kinds import BLACKOUT, DISK_ERROR, MEMBERSHIP, PROPERTIES, REBOOT_TWO
 from quorate_testing.sim.history import History
 from quorate_testing.sim.random_streams import SeededRng, Streams
 from quorate_testing.sim.trace import KIND_FAULT, Trace
@@ -135,6 +135,20 @@ class Scene:
             return False
         return self.may_forget(victim) and self.can_lose(victim, wiped=True, others_may_lose_unsynced=self.unsynced_too)
 
+    def can_lose_host(self, workers: list[int]) -> bool:
+        """As `can_lose_disk`, for all workers of a host at once."""
+        cluster = self.cluster
+        if len(workers) == 1:
+            return self.can_lose_disk(workers[0])
+        if MEMBERSHIP in self.enabled or PROPERTIES in self.enabled:  # Plans can put two replicas on one host.
+            return False
+        if not all(map(cluster.remembers, cluster.present())) or not all(map(self.can_lose_disk, workers)):
+            return False
+        return all(
+            cluster.copies.can_lose(self.promised(), worker, True, self.unsynced_too, lost_too=workers)
+            for worker in workers
+        )
+
     def _another_is_emptied(self, victim: int) -> bool:
         """After transactions, two lost disks need an operator even if their nodes share none of the keys in use."""
         machines = [self.cluster.machines[number] for number in self.cluster.present()]
@@ -145,7 +159,7 @@ class Scene:
     @property
     def unsynced_too(self) -> bool:
         """May the other disks lose what they have not synced without anybody asking whether they may?"""
-        return self.power_promised and ("power" in self.enabled or DISK_ERROR in self.enabled)
+        return self.power_promised and any(kind in self.enabled for kind in ("power", DISK_ERROR, BLACKOUT, REBOOT_TWO))
 
     def lose_power(self, victim: int, fault: Occurrence) -> bool:
         """Stop a member's machine, with some of what was not synced lost, if that is allowed now."""

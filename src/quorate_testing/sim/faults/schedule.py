@@ -15,9 +15,9 @@ from quorate_testing.sim.faults.bad_blocks import BadBlocks
 from quorate_testing.sim.faults.failing_disks import FailingDisks
 from quorate_testing.sim.faults.failovers import Failovers
 from quorate_testing.sim.faults.hardware import HardwareFaults
+from quorate_testing.sim.faults.hosts import HostFaults
 from quorate_testing.sim.faults.kinds import (
     ALL_KINDS,
-    BLACKOUT,
     DAYS,
     FAILOVER,
     MEMBERSHIP,
@@ -56,7 +56,7 @@ class Faults:
         self._named = {"f": 0, "d": 0}
         """The first letter of names → how many there were."""
         self._mean_interval_ms = rng.uniform(400.0, 3_000.0)
-        others = (BLACKOUT, DAYS, FAILOVER, MEMBERSHIP, PROPERTIES, *(() if cluster.layout.regions else OF_REGIONS))
+        others = (DAYS, FAILOVER, MEMBERSHIP, PROPERTIES, *(() if cluster.layout.regions else OF_REGIONS))
         self._drawn = [kind for kind in self.enabled if kind not in others]
         self._days = Days(cluster, workload)
         self.processes = ProcessFaults(scene)
@@ -67,6 +67,7 @@ class Faults:
         self._bad_blocks = BadBlocks(scene)
         self._inject: dict[str, Injector] = {
             **self.processes.injectors(),
+            **HostFaults(scene, self.processes).injectors(),
             **self._links.injectors(),
             **self._hardware.injectors(),
             **self._failing_disks.injectors(),
@@ -75,7 +76,11 @@ class Faults:
             **RegionFaults(scene, self.processes).injectors(),
             DAYS: self._begin_days,
         }
-        assert {*self._inject, BLACKOUT, FAILOVER, MEMBERSHIP, PROPERTIES} == {*ALL_KINDS}
+        assert {*self._inject, FAILOVER, MEMBERSHIP, PROPERTIES} == {*ALL_KINDS}
+
+    def leave_out(self, kind: str) -> None:
+        """Do not draw this kind, because the workload injects it itself."""
+        self._drawn = [other for other in self._drawn if other != kind]
 
     def start(self) -> None:
         self.scene.running = True

@@ -20,6 +20,8 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.metadata.placement.regions import regions_of
 from quorate.storage.envelope import unpack
 from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.faults.hosts import HostFaults
+from quorate_testing.sim.faults.kinds import BLACKOUT, REBOOT_TWO, SLOW_HOST
 from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.processes import ProcessFaults
 from quorate_testing.sim.faults.regions import RegionFaults
@@ -40,7 +42,7 @@ from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.pages import has_whole_trees, paging
 from quorate_testing.sim.random_streams import SeededRng, Streams
 from quorate_testing.sim.slow_reads import has_slow_reads
-from quorate_testing.sim.swarm import has_bursts
+from quorate_testing.sim.swarm import durability_of, has_bursts
 from quorate_testing.sim.trace import Trace
 from quorate_testing.sim.tree_check import check_all_trees
 
@@ -49,8 +51,9 @@ SECONDS_PER_ROUND: Final = 10
 FAULTS: Final = (
     *("kill", "restart", "homes", "homes", "pause", "partition", "partition", "isolate", "one way", "bridge"),
     *("reset", "slow node", "loss", "duplication", "reordering", "region cut", "region cut"),
+    *[BLACKOUT, BLACKOUT, BLACKOUT, REBOOT_TWO, SLOW_HOST] * 2,
 )
-"""Those that destroy no data and leave the clocks alone. The storage workload has the others."""
+"""Those that destroy no acknowledged data, and leave the clocks alone. The storage workload has the others."""
 RACING_WRITES_MAX: Final = 4
 """On one key in one round, where writes need not see each other."""
 SIZES: Final = ((3,), (3,), (4,), (5,))
@@ -71,6 +74,8 @@ class MixedSimulation:
         self.seed, self.options = seed, options
         self._streams = streams = Streams(seed)
         self._features = choose_features(streams.stream("features"), options.features)
+        if BLACKOUT in options.faults and not options.features:
+            self._features |= {"fault"}
         if options.regions:
             self._features = self._features | {"regions"} if options.regions > 1 else self._features - {"regions"}
         self.loop, self.trace, self.observer = VirtualLoop(), Trace(transcript), Observer(judges=False)
@@ -87,8 +92,10 @@ class MixedSimulation:
         stakes = Stakes(History(), dict, [], lambda rng: rng.choice(self.names()))
         self._scene = scene = Scene(cluster, stakes, streams, self.trace, options.skipped)
         processes, self._links = ProcessFaults(scene), LinkFaults(scene)
+        self._hosts = HostFaults(scene, processes)
         self._inject = {
             **processes.injectors(),
+            **self._hosts.injectors(),
             **self._links.injectors(),
             **RegionFaults(scene, processes).injectors(),
         }
@@ -108,10 +115,10 @@ class MixedSimulation:
         sizes = rng.choice(fitting if regions else SIZES)
         distances_ms = tuple(rng.uniform(5.0, 60.0) for _ in REGIONS)
         nodes = sum(sizes) if regions else self.options.nodes or sizes[0]
-        n = min(3, sizes[0], nodes)
+        n, durability = min(3, sizes[0], nodes), durability_of(self._streams, self.options)
         return Cluster(
             nodes=nodes,
-            defaults=BucketProperties(n=n, r=n // 2 + 1, w=n // 2 + 1, durability=self.options.durability or "os"),
+            defaults=BucketProperties(n=n, r=n // 2 + 1, w=n // 2 + 1, durability=durability),
             loop=self.loop,
             streams=self._streams,
             trace=self.trace,
@@ -235,6 +242,7 @@ class MixedSimulation:
         for place, subject in enumerate(self._subjects if not flush else ()):
             self._start_clients(f"k{100 * number + place}", subject)
         self._wait(lambda: not self._busy, "a request is never answered")
+        self._wait(lambda: not self._outage_left_ms(), "an outage never ends")
         self._heal()
         self._settle()
         clients.round += 2  # A conversion ends in between.
@@ -439,10 +447,20 @@ class MixedSimulation:
                 self._scene.note(fault, kind, what)
                 self._used("fault")
 
+        def heal() -> None:
+            if self._clients.round == round and (left_ms := self._outage_left_ms()):
+                self.loop.after_ms(left_ms + 1, heal)
+            elif self._clients.round == round:
+                self._heal()
+
         for place in range(1 + rng.below(3) if kinds else 0):
             name, kind = f"f{10 * number + place}", rng.choice(kinds)
             self.loop.after_ms(rng.choice(PAUSES_MS) * rng.random(), lambda n=name, k=kind: inject(n, k))  # type: ignore[misc]
-        self.loop.after_ms(rng.uniform(300.0, 4_000.0), lambda: self._heal() if self._clients.round == round else None)
+        self.loop.after_ms(rng.uniform(300.0, 4_000.0), heal)
+
+    def _outage_left_ms(self) -> float:
+        """A power failure or a slow host runs its course, however long the round would be without it."""
+        return max(0, self._hosts.ends_us - self.loop.now_us) / 1000
 
     def _heal(self) -> None:
         if not self._scene.running:
@@ -547,6 +565,8 @@ class MixedSimulation:
                 self._busy -= 1
             elif self._clients.disturbed and self._scene.running and rng.chance(0.15):
                 on_return(request, 0, 2_000)
+            elif (left_ms := self._outage_left_ms()) and rng.chance(0.7):  # Spread the requests over the outage.
+                self.loop.after_ms(left_ms * rng.random(), lambda: send(request, self._any_node(rng, region)))
             else:
                 self.loop.after_ms(
                     rng.choice(pauses_ms) * rng.uniform(0.5, 1.5), lambda: send(request, self._any_node(rng, region))

@@ -15,7 +15,7 @@ from quorate.dynamo.store.records import RecordStore
 from quorate.net.messages import Status
 from quorate.net.requests import RequestTable
 from quorate.storage.commit_queue import CommitQueue
-from quorate_testing.sim.faults import ONE_DOWN
+from quorate_testing.sim.faults.kinds import LOST_HOST, ONE_DOWN
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
@@ -187,6 +187,11 @@ def _nobody(argument: object, durable: bool) -> None:
     pass
 
 
-@mutant("Two workers of one host count as two copies.", ("D",), unseen_because="no seed loses a whole host's disks")
+@mutant(
+    "Two workers of one host count as two copies.",
+    ("W", "D"),
+    SimOptions(seconds=10, nodes=6, faults=(LOST_HOST,)),
+    "it needs a host with workers that is cut off",
+)
 def a_host_counts_twice(patches: Patches) -> None:
     patches.replace(Peers, "hosts", property(lambda self: {}))

@@ -1,7 +1,7 @@
 """Cuts the power of a majority of the nodes, or of all, while transactions are under way.
 
 Each disk loses its own share of what it has not synced. With `durability=os`, that takes acknowledged writes of single
-keys, as documented. So this fault occurs only if the options name it, and only the transactions workload can judge it.
+keys, as documented. Only this workload can judge that; the others use `faults/hosts.py`.
 """
 
 from __future__ import annotations

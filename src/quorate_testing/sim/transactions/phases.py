@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 
 from quorate_testing.sim.changes import Changes
-from quorate_testing.sim.cluster import Cluster, add_counts, counters_of
+from quorate_testing.sim.cluster import Cluster, add_counts
 from quorate_testing.sim.faults.kinds import MEMBERSHIP
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.history import Violation
@@ -107,10 +107,7 @@ class Phases(ABC, Generic[L]):
         )
 
     def _reached(self) -> dict[str, int]:
-        sums = dict(self.cluster.reached)
-        for machine in self.cluster.machines.values():
-            if machine.node is not None:
-                add_counts(sums, counters_of(machine.node))
+        sums = self.cluster.counters()
         for counts in (self._changes.counts, self._tuning.counts, self._deaths.counts):
             add_counts(sums, counts)
         return dict(sorted(sums.items()))

@@ -74,6 +74,7 @@ class TransactionSimulation(Phases[Load]):
             self.loop.after_ms(at_ms, partial(self._begin_backup, f"s{number}"))
 
     def _allow_blackouts(self) -> None:
+        self._faults.leave_out(BLACKOUT)
         blackouts, usual = Blackouts(self._faults, self.load.table), self.load.on_transaction
         for machine in self.cluster.machines.values():  # Some games open with a write of one key, which must stay.
             machine.disk.write_back()

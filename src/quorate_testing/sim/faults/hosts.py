@@ -1,0 +1,111 @@
+"""Faults of whole hosts: several lose power together, one is slow, or one is lost with all its workers.
+
+A power failure takes unsynced writes only with `durability=fsync`, where no acknowledged write may be among them. The
+transactions workload can judge more, and has its own blackouts (`transactions/blackouts.py`).
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from quorate_testing.sim.faults.kinds import BLACKOUT, LOST_HOST, REBOOT_TWO, SLOW_HOST
+from quorate_testing.sim.faults.processes import ProcessFaults
+from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
+
+SHORT_ABSENCE_MS: Final = (20.0, 2_000.0)
+LONG_ABSENCE_MS: Final = (15_000.0, 30_000.0)
+"""Often long enough that the other voters go on without the absent one."""
+
+
+class HostFaults:
+    """Each injector returns what it did, or "" if it did nothing."""
+
+    def __init__(self, scene: Scene, processes: ProcessFaults) -> None:
+        self._scene = scene
+        self._cluster = scene.cluster
+        self._processes = processes
+        self.ends_us = 0
+        """When the last power failure or slow period ends."""
+
+    def injectors(self) -> dict[str, Injector]:
+        return {
+            BLACKOUT: self._blackout,
+            REBOOT_TWO: self._reboot_two,
+            SLOW_HOST: self._slow_host,
+            LOST_HOST: self._lose_host,
+        }
+
+    def _blackout(self, fault: Occurrence) -> str:
+        """Cut the power of all machines, or of a majority."""
+        rng, members = fault.rng, self._cluster.awaited()
+        victims = rng.sample(members, rng.choice((len(members), len(members) // 2 + 1)))
+        return self._cut_power(victims, fault, first_stays_off=rng.chance(0.3))
+
+    def _reboot_two(self, fault: Occurrence) -> str:
+        members = self._cluster.awaited()
+        if len(members) < 2 or not self._cluster.whole():
+            return ""
+        return self._cut_power(fault.rng.sample(members, 2), fault, first_stays_off=True)
+
+    def _cut_power(self, victims: list[int], fault: Occurrence, first_stays_off: bool) -> str:
+        """Not while a store is being filled: together with a lost disk, a power failure needs an operator."""
+        scene, cluster = self._scene, self._cluster
+        if cluster.bootstrap() or not all(map(cluster.remembers, cluster.awaited())):
+            return ""
+        victims = [victim for victim in victims if cluster.machines[victim].up]
+        for place, victim in enumerate(victims):
+            if not scene.power_promised:
+                cluster.machines[victim].disk.write_back()
+            if cluster.lose_power(victim):
+                scene.history.unsynced_losses_us.append(cluster.loop.now_us)
+            absence_ms = fault.rng.uniform(*(LONG_ABSENCE_MS if first_stays_off and not place else SHORT_ABSENCE_MS))
+            scene.later(absence_ms, partial(self._processes.start, victim))
+            self._lasts(absence_ms)
+        return f"{victims}" if victims else ""
+
+    def _slow_host(self, fault: Occurrence) -> str:
+        """Let a host's workers run for only a fifth of the time, as if it swaps."""
+        rng, cluster = fault.rng, self._cluster
+        workers, period_ms, periods = self._any_host(fault), rng.uniform(200.0, 1_500.0), 3 + rng.below(10)
+        if not workers:
+            return ""
+
+        def pause() -> None:
+            for worker in workers:
+                if (process := cluster.machines[worker].process) is not None:
+                    self._processes.pause_for(worker, process, 0.8 * period_ms)
+
+        for period in range(periods):
+            self._scene.later(period * period_ms, pause)
+        self._lasts(periods * period_ms)
+        return f"{workers}, {periods} times in {periods * period_ms:.0f} ms"
+
+    def _lose_host(self, fault: Occurrence) -> str:
+        """Cut off a host, so that its workers could acknowledge writes among themselves. Then take all its disks."""
+        workers, cut_ms = self._any_host(fault), fault.rng.uniform(100.0, 4_000.0)
+        if not workers:
+            return ""
+        others = [number for number in self._cluster.present() if number not in workers]
+        self._scene.block([pair for a in workers for b in others for pair in ((a, b), (b, a))], cut_ms)
+        self._scene.later(cut_ms, partial(self._lose_disks, workers, fault))
+        return f"{workers} are cut off for {cut_ms:.0f} ms"
+
+    def _lose_disks(self, workers: list[int], fault: Occurrence) -> None:
+        scene = self._scene
+        if not all(self._cluster.machines[worker].up for worker in workers) or not scene.can_lose_host(workers):
+            scene.withheld(fault, "loss of disks", f"the others cannot do without {workers}")
+            return
+        for worker in workers:
+            self._processes.lose_disk(worker, fault.rng)
+        scene.note(fault, "disks of workers lost" if len(workers) > 1 else "wipe", f"{workers}")
+
+    def _any_host(self, fault: Occurrence) -> list[int]:
+        """The workers of a host on which a process runs; empty if there is none."""
+        machines, victim = self._cluster.machines, self._scene.victim(fault.rng)
+        if not victim or machines[victim].gone:
+            return []
+        return [number for number in self._cluster.present() if machines[number].own.host == machines[victim].own.host]
+
+    def _lasts(self, duration_ms: float) -> None:
+        self.ends_us = max(self.ends_us, self._cluster.loop.now_us + int(1000 * duration_ms))

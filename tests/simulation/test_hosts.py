@@ -1,0 +1,38 @@
+"""Every workload meets the faults of whole hosts, and passes."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate_testing.sim.coverage import idle_reason
+from quorate_testing.sim.faults.kinds import BLACKOUT, LOST_HOST, REBOOT_TWO, SLOW_HOST
+from quorate_testing.sim.run import SimOptions, run
+
+SEEDS = range(1, 21)
+WORKLOADS = ("storage", "mixed", "transactions", "buckets", "tables")
+
+
+def run_until_it_occurs(what, options):
+    """Each run must pass, until one has both a load and the fault."""
+    for seed in SEEDS:
+        outcome = run(seed, options)
+        assert outcome.violations == [], f"seed {seed}"
+        if what in outcome.faults and not idle_reason(outcome, options):
+            return
+    pytest.fail(f"no run with a load had '{what}'")
+
+
+@pytest.mark.extended
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(
+    ("workload", "kind"), [(workload, kind) for workload in WORKLOADS for kind in (BLACKOUT, REBOOT_TWO, SLOW_HOST)]
+)
+def test_a_fault_of_hosts_occurs_and_harms_nothing(workload, kind):
+    seconds = 30 if workload == "mixed" else 8
+    run_until_it_occurs(kind, SimOptions(workload=workload, seconds=seconds, regions=1, faults=(kind,)))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("workload", ["storage", "transactions", "tables"])
+def test_a_host_may_lose_the_disks_of_all_its_workers(workload):
+    run_until_it_occurs("disks of workers lost", SimOptions(workload=workload, seconds=8, nodes=6, faults=(LOST_HOST,)))
