@@ -20,15 +20,16 @@ def redis(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureReque
 
 @pytest.fixture
 def connect(redis: RedisProcess, request: pytest.FixtureRequest) -> Iterator[Connect]:
-    """Closes the connection to Redis when the next one is made. With the parameter "none", there are no conflicts."""
+    """Closes the connection to Redis when the next one is made. With the parameter "none", there are no conflicts.
+    With "as_redis", pipelines also run in batches at the leader."""
     opened: list[RedisSide] = []
-    serialised = getattr(request, "param", "") == "none"
+    kind = getattr(request, "param", "")
 
     def connect(protocol: int) -> tuple[Side, Side]:
         while opened:
             opened.pop().close()
         opened.append(redis.connect(protocol))
-        return opened[0], QuorateSide(protocol, serialised)
+        return opened[0], QuorateSide(protocol, kind in ("none", "as_redis"), kind == "as_redis")
 
     yield connect
     for side in opened:

@@ -87,13 +87,15 @@ class RedisSide:
 class QuorateSide:
     """One connection to an empty node, which is a cluster of its own."""
 
-    def __init__(self, protocol: int, serialised: bool = False) -> None:
+    def __init__(self, protocol: int, serialised: bool = False, as_redis: bool = False) -> None:
         """`serialised`: its buckets have no conflicts."""
         defaults = BucketProperties(1, 1, 1, "none", strict=True) if serialised else None
         self._cluster = SmallCluster(size=1, partitions=PARTITIONS, defaults=defaults)
         ports = self._cluster.ports[1]
         ports.skew_ms += int(1000 * time.time()) - ports.wall_ms()
-        self._connection = RespServer(self._cluster.nodes[1], ports, ports).connect()
+        server = RespServer(self._cluster.nodes[1], ports, ports)
+        server.configured_as_redis = as_redis
+        self._connection = server.connect()
         self._transport = FakeTransport()
         self._connection.connection_made(self._transport)
         self._replies = Replies()

@@ -32,7 +32,9 @@ NEW_SEED = int(os.environ.get("ORACLE_SEED", seed_of_the_sources()))
         pytest.param(NEW_SEED, COMMANDS // 4, id="new", marks=pytest.mark.slow),
     ],
 )
-@pytest.mark.parametrize(("connect", "conflicts"), [("siblings",) * 2, ("none",) * 2], indirect=["connect"])
+@pytest.mark.parametrize(
+    ("connect", "conflicts"), [("siblings",) * 2, ("none",) * 2, ("as_redis", "none")], indirect=["connect"]
+)
 def test_random_commands_get_the_replies_of_redis(
     connect: Connect, conflicts: str, seed: int, commands: int, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -61,7 +61,7 @@ def random_transactions(random: Random) -> Episode:
     return Episode(steps, random.choice((2, 3)), random.choice((1, 10, 100)))
 
 
-@pytest.mark.parametrize("connect", ["siblings", "none"], indirect=True)
+@pytest.mark.parametrize("connect", ["siblings", "none", "as_redis"], indirect=True)
 def test_random_transactions_get_the_replies_of_redis(connect: Connect) -> None:
     compared: dict[bytes, Comparison] = {**COMPARED, b"EXEC": same_batch}
     for seed in range(EPISODES):

@@ -232,7 +232,10 @@ class FakeTransactions:
     def in_one_group(self, keys: Any) -> bool:
         return False
 
-    def may_run(self, keys: Any) -> bool:
+    def group_for(self, keys: Any) -> tuple[int, ...]:
+        return ()
+
+    def takes_batches(self) -> bool:
         return False
 
     def serve_programs(self, run: Any) -> None:

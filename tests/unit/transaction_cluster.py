@@ -48,10 +48,17 @@ class Client:
 
     def reply(self) -> Any:
         """To the last command that was sent."""
-        self._cluster.run_until(self.has_reply)
+        return self.replies()[-1]
+
+    def replies(self) -> list[Any]:
+        self._cluster.run_until(self.has_reply, 60_000)
         replies = parse_replies(b"".join(self._transport.written))
         assert len(replies) == self._sent
-        return replies[-1]
+        return replies
+
+    def pipeline(self, *commands: Sequence[Any]) -> list[Any]:
+        self.send(*commands)
+        return self.replies()
 
     def pushed(self) -> list[Any]:
         """What a subscriber has received since the reply to its last command."""
@@ -100,7 +107,7 @@ class TransactionCluster(MembershipCluster):
     def run_here(self, *nodes: int) -> None:
         """These nodes run their clients' transactions themselves, as they do when a leader declines."""
         for node in nodes:
-            self.nodes[node].transactions().may_run = lambda keys: False
+            self.nodes[node].transactions().group_for = lambda keys: ()
 
     def use_intents(self, node: int) -> None:
         """The node commits as if its transactions spanned replica groups."""
@@ -111,7 +118,7 @@ class TransactionCluster(MembershipCluster):
         """The steps of the node's own transactions go to `put`. A compiled coordinator cannot be patched itself."""
         committer: Any = self.nodes[node].transactions()
         coordinator = self.nodes[node].coordinator
-        parts = {name: getattr(coordinator, name) for name in ("view", "ports", "peers", "storage")}
+        parts = {name: getattr(coordinator, name) for name in ("view", "ports", "peers", "storage", "load")}
         parts["place"] = coordinator.place
         committer._node = committer._commit_records._node = committer._one_round._node = SimpleNamespace(
             put=put, **parts

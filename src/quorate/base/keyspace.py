@@ -28,6 +28,8 @@ from quorate.base.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX, SLOTS
 DEFAULT_BUCKET: Final = b"default"
 ALL_BUCKETS: Final = b""
 """The bucket name that selects all buckets in a listing."""
+BATCH_KEY_PREFIX: Final = b"\0quorate batch "
+"""Begins the names of *batch keys*: tombstones that hold the replies to batches (`node.consistent.groups.batches`)."""
 _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
 _SLOT_MASK: Final = SLOTS - 1
 _SPACE: Final = 0x20

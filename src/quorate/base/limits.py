@@ -158,7 +158,13 @@ ONE_ROUND_WRITES_BYTES_MAX: Final = 1 * MIB
 ONE_ROUND_RECORDS_BYTES_MAX: Final = 8 * MIB
 """It must also find at most this much in its keys."""
 PROGRAM_REPLY_BYTES_MAX: Final = 16 * KIB
-"""A transaction that writes runs at its group's leader only if its reply is this small, because a record keeps it."""
+"""At feature level 10, a transaction that writes runs at its group's leader only if its reply is this small."""
+BATCH_REPLIES_BYTES_MAX: Final = 240 * KIB
+"""The most replies to a batch of commands that writes at a group's leader. A record keeps them for retries."""
+BATCH_PROGRAMS_MAX: Final = 256
+"""The most commands, transactions and scripts that a node sends to a group's leader in one message."""
+BATCHES_MAX: Final = 1_024
+"""How many such messages of one node may be unanswered. Further commands wait for the next."""
 ATOMIC_COMMAND_KEYS_MAX: Final = 1_000
 """An MGET, EXISTS, MSET or DEL with more keys than this avoids locking them, so that other writers do not time out."""
 TRANSACTION_REPLIES_BYTES_MAX: Final = COMMAND_BYTES_MAX

@@ -129,6 +129,13 @@ def only_removes(effects: list[bytes]) -> bool:
 
 def announce(notifications: Notifications, writes: list[Write], client: int) -> None:
     """Announce the writes of a command, a script or a transaction."""
+    for key, events in named(writes):
+        notifications.announce(*key, events, client)
+
+
+def named(writes: list[Write]) -> list[tuple[Key, list[Event]]]:
+    """Return the events of these writes, in the order in which Redis would publish them."""
+    found: list[tuple[Key, list[Event]]] = []
     by_command: list[tuple[Sequence[bytes], dict[Key, list[bytes]]]] = []
     for key, effects, command in writes:
         if not by_command or by_command[-1][0] is not command:
@@ -136,11 +143,11 @@ def announce(notifications: Notifications, writes: list[Write], client: int) -> 
         by_command[-1][1].setdefault(key, []).extend(effects)
     for command, by_key in by_command:
         is_flush = bool(command) and command[0].lower().startswith(b"flush")  # Only change feeds report its deletes.
-        named = [(key, _names(command, effects)) for key, effects in by_key.items()]
-        named.sort(key=lambda one: not any(name in _FIRST for name in one[1]))
-        for key, names in named:
-            events: list[Event] = [("-" if is_flush else _CLASSES[name], name) for name in names]
-            notifications.announce(*key, events, client)
+        keys = [(key, _names(command, effects)) for key, effects in by_key.items()]
+        if len(keys) > 1:
+            keys.sort(key=lambda one: not any(name in _FIRST for name in one[1]))
+        found += [(key, [("-" if is_flush else _CLASSES[name], name) for name in names]) for key, names in keys]
+    return found
 
 
 def _names(command: Sequence[bytes], effects: list[bytes]) -> list[bytes]:

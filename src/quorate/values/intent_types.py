@@ -53,7 +53,7 @@ class Pending(msgspec.Struct, array_like=True, frozen=True, gc=False):
 class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Makes a put a step of a transaction. `values.transactions.protocol` lists the actions."""
 
-    action: Annotated[int, Meta(ge=1, le=14)]
+    action: Annotated[int, Meta(ge=1, le=15)]
     transaction: Hash = 0
     """The transaction's id. In a `RESERVE`, the number of the member that runs the transaction."""
     ticket: Hash = 0
@@ -66,7 +66,7 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """In a `RESERVE`, how long the lock lasts. In an `APPLY`, nonzero if the sender will request the disk sync
     later."""
     puts: Body = b""
-    """In a `COMMIT_ALL`, the encoded puts of the other keys. In a `RUN`, the program."""
+    """In a `COMMIT_ALL`, the encoded puts of the other keys. In a `RUN` or `RUN_BATCH`, the programs."""
 
 
 Trace = Annotated[int, Meta(ge=0, le=7)]

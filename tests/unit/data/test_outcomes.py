@@ -67,7 +67,7 @@ def test_whichever_request_fails_the_reply_is_true(
             if at_leader:
                 patch.setattr(client.connection.server.database, "store", store)  # Programs are sent through it.
             else:
-                patch.setattr(node.transactions(), "may_run", lambda keys: False)
+                patch.setattr(node.transactions(), "group_for", lambda keys: ())
             reply = str(client.call(*commands[-1]))
         if not reply.startswith(("UNAVAILABLE", "UNKNOWN")):
             break

@@ -25,6 +25,7 @@ from quorate.api.resp.options import sort_clauses
 from quorate.api.resp.parser import held_bytes_of
 from quorate.api.resp.pipeline import NO_KEYS
 from quorate.api.resp.pops import until_known
+from quorate.api.resp.programs import Declined
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -33,7 +34,6 @@ from quorate.base.steps import Divided, finished
 from quorate.data import slices
 from quorate.data.failures import CHANGING_KIND, NOT_SERVING
 from quorate.data.keys import Key
-from quorate.data.transactions.at_leader import Declined
 from quorate.data.transactions.runner import WatchedKeyChanged
 from quorate.dynamo.versions.record import Context
 
@@ -346,7 +346,8 @@ class _Batch:
                     step_ends_ms = clock.monotonic_ms() + limits.ISOLATED_STEP_MS
 
         there = self._run_at_leader if len(places) <= _COMMANDS_PER_STEP else None
-        failure = await call.outcome(until_known(call, self._transaction.keys, body, self._watched, there))
+        failure = call.connection.sequence.refusal
+        failure = failure or await call.outcome(until_known(call, self._transaction.keys, body, self._watched, there))
         if failure is not None:
             reply = encoded(failure)
             for place in [*places, *(one for one in self._transaction.publishing if one >= self._first)]:

@@ -24,6 +24,7 @@ from quorate.api.resp.call import Call
 from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.pops import IN_DOUBT, Pop, taking
+from quorate.api.resp.programs import Declined
 from quorate.api.sockets import keep_alive
 from quorate.base import limits
 from quorate.base.failure import Failure
@@ -31,7 +32,6 @@ from quorate.data.failures import NOT_SERVING, Failed
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Operation, Session
-from quorate.data.transactions.at_leader import Declined
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import queues
 from quorate.data.waiting import POLL_MS, Line, Timer

@@ -21,6 +21,7 @@ from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.data import events, slices
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
+from quorate.data.types.queues import Moved, Popped
 from quorate.dynamo.requests import PutResult
 from quorate.values.requests import PutRequest
 
@@ -32,6 +33,10 @@ class Call(Session):
     """How many keys a page of SCAN should have, whatever its COUNT says."""
     selected: int | None = None
     """The database that the script of this command has selected, or None outside scripts."""
+    taken: list[Popped | Moved] | None = None
+    """At a leader, collects what a single pop has taken, so that the client's node can requeue it."""
+    library = b""
+    """At a leader, the id of the code that the client's node has found for an FCALL."""
 
     def __init__(self, connection: RespConnection) -> None:
         super().__init__(connection.server.database, connection.account)
@@ -52,6 +57,9 @@ class Call(Session):
     @property
     def connected(self) -> bool:
         return self.connection.open
+
+    def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
+        self.connection.server.publish(channel, message, sharded)
 
     def key(self, name: bytes) -> Key:
         if self.selected is None:

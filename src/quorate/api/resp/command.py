@@ -64,6 +64,7 @@ class Command:
         "flags",
         "group",
         "handler",
+        "in_sequence",
         "key_step",
         "kind",
         "last_key",
@@ -96,6 +97,8 @@ class Command:
         self.handler = handler
         self.run: Callable[[Any, list[bytes]], Coroutine[Any, Any, bytes]] | None = None
         """The command as a `call.DataCommand`. None if transactions and scripts cannot run it."""
+        self.in_sequence: Command | None = None
+        """The form that joins its connection's sequence (`sequences`). None if the command runs alone there."""
         self.arguments_min = arguments_min
         """The minimum number of arguments, including the name."""
         self.arguments_max = arguments_max

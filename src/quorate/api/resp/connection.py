@@ -1,6 +1,6 @@
 """One client's connection: it reads commands, starts them, and writes their replies in order.
 
-Commands run concurrently, unless they name the same key (`pipeline`). There is no task per connection or command.
+Commands run concurrently, unless `pipeline` orders them. There is no task per connection or command.
 
 A connection bounds its unanswered commands, its requests in flight, and the bytes of its values and unread replies. At
 any of these bounds it stops parsing and reading, so TCP slows the client down. It never drops a command. While a
@@ -24,7 +24,7 @@ from quorate.api.resp.listener import Client, RespListener
 from quorate.api.resp.options import LATE, TOO_LATE, Late, TimeLimit, time_left
 from quorate.api.resp.overload_retries import RetryingStore
 from quorate.api.resp.parser import CommandDropped, NoRoom, ProtocolError, RequestParser
-from quorate.api.resp.pipeline import CHANGES, NO_KEYS, SETS, PendingReply, Ticket, Transaction
+from quorate.api.resp.pipeline import ALL_KEYS, CHANGES, IN_SEQUENCE, NO_KEYS, SETS, PendingReply, Ticket, Transaction
 from quorate.api.resp.rights import check_rights, is_known_allowed
 from quorate.api.resp.subscriptions import Subscriber
 from quorate.api.resp.tracking import Tracker
@@ -88,7 +88,7 @@ class RespConnection(Client):
         self.database = 0  # The number chosen with SELECT.
         # A reply that waits for all earlier commands.
         self._barrier: tuple[PendingReply, Callable[[], bytes]] | None = None
-        self.client_release, self._former_names = server.presumed_release, server.first_release_names
+        self.client_release, self.has_former_names = server.presumed_release, server.first_release_names
         self.name, self.address = b"", ""
         self.library: dict[bytes, str] = {}  # The fields of CLIENT SETINFO.
         self.muting: replies.Muting | None = None  # Set by the first CLIENT REPLY.
@@ -153,6 +153,8 @@ class RespConnection(Client):
     def data_received(self, data: bytes) -> None:
         self.received_ms = self.server.now_ms
         self._partial_bytes += len(data)
+        if not self.pending:
+            self.is_ordered, self.sequence.refusal = not self.unordered and self.server.keeps_order(), None
         if self._reading_paused:
             self._read_ahead += data
             self.count_memory()
@@ -239,13 +241,13 @@ class RespConnection(Client):
         """Return the canonical name of the key that this client calls `name`."""
         if self.database:
             return databases.PREFIXES[self.database] + name
-        return first_release.present_name(name) if self._former_names else name
+        return first_release.present_name(name) if self.has_former_names else name
 
     def name_in(self, database: int, name: bytes) -> bytes:
         """Like `present_name`, for a database that a script has selected."""
         if database:
             return databases.PREFIXES[database] + name
-        return first_release.present_name(name) if self._former_names else name
+        return first_release.present_name(name) if self.has_former_names else name
 
     def key(self, name: bytes) -> Key:
         """Return the bucket and key that this client calls `name`. Raises `CallerError`."""
@@ -257,7 +259,7 @@ class RespConnection(Client):
         `selected` is the database of the script that runs the command, if any.
         """
         given, own = command.keys(arguments), self.database if selected is None else selected
-        names = [self.name_in(own, name) for name in given] if own or self._former_names else given
+        names = [self.name_in(own, name) for name in given] if own or self.has_former_names else given
         database = None if command.target_database is None else command.target_database(arguments)
         if database is not None and database != own:
             names[-1] = databases.PREFIXES[database] + given[-1]
@@ -267,7 +269,7 @@ class RespConnection(Client):
         """Convert canonical names to the names that this client uses in `database`."""
         if database:
             return [name.removeprefix(databases.PREFIXES[database]) for name in names]
-        return [first_release.former_name(name) for name in names] if self._former_names else names
+        return [first_release.former_name(name) for name in names] if self.has_former_names else names
 
     def time_left(self, limit: TimeLimit) -> int:
         """Return the milliseconds left of the current command's TIMEOUT, or 0 if it has none."""
@@ -339,7 +341,10 @@ class RespConnection(Client):
         """Turn the ordering of commands on the same key off or on. Unordered ones are not retried in overload."""
         store = self.server.store
         self.unordered = unordered
-        self._former_names = self.server.first_release_names and not unordered  # Only current clients send UNORDERED.
+        self.is_ordered = self.is_ordered and not unordered
+        self.has_former_names = (
+            self.server.first_release_names and not unordered
+        )  # Only current clients send UNORDERED.
         self.in_flight_max = limits.PIPELINE_COMMANDS_MAX if unordered else limits.PIPELINE_REQUESTS_MAX
         self.store = store if unordered else cast(Store, RetryingStore(self, self.server))
 
@@ -611,19 +616,35 @@ class RespConnection(Client):
             self.reply(self._refuse(arguments))
         elif not command.arguments_min <= len(arguments) <= command.arguments_max:
             self.reply(command.wrong_number(len(arguments)))
+        elif self.is_ordered:
+            self._run_ordered(command, arguments)
         elif command.kind == NO_KEYS or self.unordered:
             self.start(command, arguments)
         elif len(arguments) > limits.PIPELINE_REQUEST_ARGUMENTS:
             self.run_in_order(command, arguments)
         elif command.on_one_key and self.key_order.free(key := self.present_name(arguments[1])):
-            self.start(command, arguments)
-            pending = self.pending[-1]
-            if pending.body is None:
-                pending.key = key
-                pending.kind = command.kind
-                self.key_order.alone[key] = pending
+            self._start_alone(key, command, arguments)
         else:
             self.run_in_order(command, arguments)
+
+    def _run_ordered(self, command: Command, arguments: list[bytes]) -> None:
+        """A command that arrives alone needs no sequence, and takes the shortest way."""
+        if command.kind == NO_KEYS and command.group != "scripting":
+            self.start(command, arguments)
+        elif self._parser.has_more or not self.key_order.free(ALL_KEYS) or self.sequence.refusal is not None:
+            self.run_in_order(command.in_sequence or command, arguments, command.in_sequence is not None)
+        elif command.on_one_key and len(arguments) <= limits.PIPELINE_REQUEST_ARGUMENTS:
+            self._start_alone(ALL_KEYS, command, arguments)
+        else:
+            self.run_in_order(command, arguments)
+
+    def _start_alone(self, key: bytes, command: Command, arguments: list[bytes]) -> None:
+        self.start(command, arguments)
+        pending = self.pending[-1]
+        if pending.body is None:
+            pending.key = key
+            pending.kind = command.kind
+            self.key_order.alone[key] = pending
 
     def _track_arrival(self, tracker: Tracker, command: Command, arguments: list[bytes]) -> None:
         tracking, table = self.server.tracking, self.server.commands
@@ -667,13 +688,13 @@ class RespConnection(Client):
         transaction.refuse()
         return error
 
-    def run_in_order(self, command: Command, arguments: list[bytes]) -> None:
+    def run_in_order(self, command: Command, arguments: list[bytes], in_sequence: bool = False) -> None:
         """Run a command once the earlier commands on its keys allow it.
 
         A request's time limit begins when it starts. So large commands count as several requests, and the connection
         starts only as much work as the node can finish in time.
         """
-        ticket = self._ticket(command, arguments)
+        ticket = Ticket(IN_SEQUENCE, [ALL_KEYS]) if in_sequence else self._ticket(command, arguments)
         ticket.account = self.account
         self.runs_alone = ticket.runs_alone
         if len(ticket.names) > 1:
@@ -683,13 +704,25 @@ class RespConnection(Client):
             ticket.more_requests = len(arguments) // limits.PIPELINE_REQUEST_ARGUMENTS
             if ticket.members:  # Such commands start together, but their coordinator applies them one by one.
                 ticket.more_requests += _size_of(arguments) // limits.PIPELINE_REQUEST_BYTES
+        if in_sequence:
+            ticket.held_bytes += _size_of(arguments)
+        elif self.is_ordered:
+            ticket.kind, ticket.names = CHANGES, [ALL_KEYS]
         self.held_bytes += ticket.held_bytes
         self.in_flight += ticket.more_requests
         if self.key_order.enter(ticket):
-            self.start(command, arguments)
+            self._start_unless_refused(command, arguments)
             self._started(ticket, self.pending[-1])
         else:
             self._hold_back(ticket, command, arguments)
+
+    def _start_unless_refused(self, command: Command, arguments: list[bytes]) -> None:
+        """EXEC may owe several elements of an array, so it checks the refusal itself."""
+        refusal = self.sequence.refusal
+        if refusal is None or command.name == "exec":
+            self.start(command, arguments)
+        else:
+            self.reply(replies.failure(refusal))
 
     def _ticket(self, command: Command, arguments: list[bytes]) -> Ticket:
         kind = command.kind
@@ -732,7 +765,7 @@ class RespConnection(Client):
             self.login, self.account = sender, self.server.logins.rights_of(sender)
             if now_ms - max(arrived_ms, self.moved_up_ms) < limits.REQUEST_TIMEOUT_MAX_MS:
                 self.moved_up_ms = now_ms  # A long queue does not time out as long as it advances.
-                self.start(command, arguments)
+                self._start_unless_refused(command, arguments)
             else:
                 self.reply(replies.failure(Failure("overloaded", TOO_LATE)))
             self.resp3 = resp3

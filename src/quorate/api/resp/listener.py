@@ -34,6 +34,7 @@ from quorate.base.measures import Measures
 from quorate.base.ports import Clock, Scheduler
 from quorate.base.tasks import Tasks
 from quorate.data.database import Database
+from quorate.data.transactions.outbox import Outbox
 from quorate.interface.backups.backups import Backups
 from quorate.interface.notifications.messages import Changed
 from quorate.interface.notifications.protocol import SUBSCRIBES, TRACKS
@@ -148,6 +149,7 @@ class RespListener:
 
     def attach(self) -> None:
         """Begin to receive what other nodes publish and announce."""
+        self.outbox = Outbox(self.database)
         self.tracking = Tracking(self.store, self.scheduler, cast(Any, self.connections))
         self.topology = Topology(self.store)
         self.sentinel = Sentinel(self.store, self.topology, self.subscriptions, self.tasks, self._disconnect_clients)
@@ -162,6 +164,10 @@ class RespListener:
     def as_redis(self) -> bool:
         """True if this node presents the cluster as one Redis server."""
         return self.configured_as_redis or self.store.notifications.settings.as_redis
+
+    def keeps_order(self) -> bool:
+        """True if each connection's commands take effect in the order sent, whatever their keys."""
+        return self.as_redis and self.store.transactions().takes_batches()
 
     def command_table(self) -> CommandTable:
         raise NotImplementedError

@@ -7,6 +7,8 @@
 members. A key that several commands use has a *lane*. A command enters the lanes of all its keys on arrival, and runs
 when it is at the front of each, so no two commands can wait for each other.
 
+With `as_redis`, all keys share one lane, so all commands take effect in order (`sequences`).
+
 Of consecutive plain SETs that wait for a key, only the last runs. They cannot run concurrently instead, because an
 overloaded node could send the first to another coordinator, where it would overwrite the second.
 """
@@ -22,6 +24,7 @@ from quorate.api.resp.parser import held_bytes_of
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
+from quorate.data.transactions.outbox import Sequence
 from quorate.interface.reports.command_log import Usage
 from quorate.interface.store import Admin
 from quorate.metadata.users import NOTHING
@@ -37,6 +40,12 @@ CHANGES: Final = 3
 MEMBERS: Final = 4
 """The first of several kinds that change single members of a collection. Two commands of the same such kind commute
 unless they name the same member."""
+IN_SEQUENCE: Final = 100
+"""Commands that may start together, because their connection's `sequence` keeps their order."""
+ALL_KEYS: Final = b""
+"""The name of the only lane of a connection that keeps the order of all commands."""
+_UNKNOWN: Final = b"-UNKNOWN "
+_BEHIND_UNKNOWN: Final = Failure("unavailable", "not done: an earlier command of this pipeline has an unknown outcome")
 NO_MEMBERS: Final[frozenset[bytes]] = frozenset()
 
 
@@ -292,6 +301,8 @@ class Pipeline:
     def __init__(self) -> None:
         self.pending: deque[PendingReply] = deque()  # The replies that have not been written yet, oldest first.
         self.key_order = KeyOrder()
+        self.is_ordered = False  # True if all keys share one lane.
+        self.sequence = Sequence()
         self.runs_alone = False  # True while later commands must wait, during a login or a command on all keys.
         self.in_flight = 0  # How many requests to the store the running commands may have in flight.
         self.in_flight_max = limits.PIPELINE_REQUESTS_MAX  # Reduced for a while after the node was overloaded.
@@ -312,6 +323,8 @@ class Pipeline:
             self.in_flight += 1  # `fill` decrements this, but the replaced command was never counted.
             replaced.place.fill(body)
             replaced = replaced.replaced
+        if self.is_ordered and body.startswith(_UNKNOWN):  # That write could still take effect after later ones.
+            self.sequence.refusal = _BEHIND_UNKNOWN
         self.key_order.leave(ticket)
         if ticket.runs_alone:
             self.runs_alone = False

@@ -3,8 +3,8 @@
 The node keeps asking for the outcome. The element then goes to the client, or is requeued. It is requeued only if the
 pop is known to be done, so it is never delivered twice. In an always-writable bucket, the store resolves the outcome.
 
-A pop starts only after the earlier replies of its pipeline are sent. Otherwise its element would wait behind them, and
-be lost if the client disconnected.
+A pop starts only after the earlier replies of its pipeline are sent, or in the same batch as their commands. Otherwise
+its element would wait behind them, and be lost if the client disconnected.
 
 A transaction or script also waits for its outcome, but is never undone, because other clients may have seen its writes.
 """
@@ -20,18 +20,18 @@ from typing import Final, Generic, Protocol, TypeVar, cast
 from quorate.api.resp import programs
 from quorate.api.resp.call import Call
 from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.programs import Declined
 from quorate.base import limits, steps
 from quorate.base.failure import Failure
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
-from quorate.data.transactions.at_leader import Declined
+from quorate.data.transactions.outbox import LEFT
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import queues, strings
 from quorate.dynamo.versions.record_types import Context
 
 IN_DOUBT: Final = Failure("unknown", "the write got no answer; if it has taken an element, the node will put it back")
-LEFT: Final = Failure("unavailable", "not done: the client has closed its side of the connection")
 _LOCKED_IN_DOUBT_MS: Final = 500
 """How long a write with an unknown outcome keeps other transactions on its keys waiting."""
 
@@ -170,6 +170,11 @@ def can_requeue(call: Call, keys: Sequence[Key]) -> bool:
     return call.workspace is None and call.spans(keys)
 
 
+def will_undo(call: Call, keys: Sequence[Key]) -> bool:
+    """True if the pop may have to be undone, by this node or by the one that has sent it to this leader."""
+    return call.taken is not None or can_requeue(call, keys)
+
+
 async def _take_for_good(call: Call, take: Callable[[Call], Operation[T | None]]) -> T | None:
     taken = await take(call)
     if taken is not None and call.on_pop is not None:
@@ -252,15 +257,40 @@ async def from_first(call: Call, keys: Sequence[Key], kind: bytes, last: bool, c
     return cast(queues.Popped | None, await run_take(call, queues.Take(list(keys), kind, last, count)))
 
 
-async def run_take(call: Call, take: queues.Take) -> Returnable | None:
+async def run_take(call: Call, take: queues.Take) -> queues.Popped | queues.Moved | None:
     """Run a pop or move that does not block."""
     keys = take.all_keys
 
-    async def there(call: Call) -> Returnable | None:
+    async def there(call: Call) -> queues.Popped | queues.Moved | None:
         ran = await programs.run_take(call, take)
         return ran.popped or ran.moved
 
-    return await taking(call, keys, partial(take.run, will_undo=can_requeue(call, keys)), there)
+    here = partial(take.run, will_undo=will_undo(call, keys))
+    taken = cast("queues.Popped | queues.Moved | None", await taking(call, keys, here, there))
+    if taken is not None and call.taken is not None:
+        call.taken.append(taken)
+    return taken
+
+
+async def pop_in_sequence(call: Call, keys: Sequence[Key], arguments: list[bytes]) -> bytes:
+    """Run a pop at the leader, in its connection's sequence (`sequences`), and return its reply. Raises `Declined`."""
+    replies: list[bytes] = []
+
+    async def there(sending: Call) -> Returnable | None:
+        with suppress(Declined):
+            ran = await programs.run_in_sequence(sending, keys, arguments, False)
+            replies.extend(ran.replies)
+            return ran.popped or ran.moved
+        return None
+
+    call.has_left = partial(_has_left, call.connection, call.database.clock.monotonic_ms())
+    keys = () if call.connection.writing_paused else keys
+    result: object = await steps.Wait(lambda resume: _PlainPop[Returnable](call, keys, resume).start(there, there))
+    if isinstance(result, Failure):
+        raise Failed(result)
+    if not replies:
+        raise Declined
+    return replies[0]
 
 
 async def take_value(call: Call, key: Key) -> bytes | None:
@@ -295,6 +325,16 @@ async def until_known(
     """
     if call.workspace is not None:
         return await body(call)
+    with resolving(call):
+        if there is not None:
+            with suppress(Declined):
+                return await there(call)
+        return await atomically(call, keys, body, watched)
+
+
+@contextmanager
+def resolving(call: Call) -> Iterator[Call]:
+    """Have `call` ask for an unknown outcome while its client waits: for a few seconds, or longer if it pops."""
     server = call.connection.server
     began_ms, wait_ms = server.clock.monotonic_ms(), limits.ISOLATED_MS_MAX
 
@@ -305,8 +345,8 @@ async def until_known(
 
     call.resolve_ms, call.on_pop, call.commit_record_suffices = _LOCKED_IN_DOUBT_MS, on_pop, True
     call.keeps_resolving = lambda: not call.connection.hung_up() and server.clock.monotonic_ms() - began_ms < wait_ms
-    with _in_flight(call):
-        if there is not None:
-            with suppress(Declined):
-                return await there(call)
-        return await atomically(call, keys, body, watched)
+    server.pops_in_flight += 1
+    try:
+        yield call
+    finally:
+        server.pops_in_flight -= 1

@@ -1,8 +1,8 @@
-"""Sends whole commands, `MULTI`s, scripts and pops to the leader of their keys (`data.transactions.at_leader`).
+"""Sends whole commands, `MULTI`s, scripts and pops to the leader of their keys (`data.transactions.outbox`).
 
-A program carries all that its commands need to know of their connection, so the leader keeps nothing for a client. It
-has no effect but its writes: a script that publishes is declined, and nothing is sent while any client listens for
-changes of keys.
+A program carries all that its commands need to know of their connection, so the leader keeps nothing for a client. Its
+events and messages return with its result, and the client's node publishes them. So a repeat publishes nothing twice.
+`program_runner` is the leader's end.
 """
 
 from __future__ import annotations
@@ -14,26 +14,29 @@ from typing import Final
 
 import msgspec
 
-from quorate.api.resp.call import Call, DataCommand, encoded, execute, handler_of
+from quorate.api.resp.call import Call, DataCommand, handler_of
 from quorate.api.resp.command import Command
-from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.listener import RespListener
-from quorate.api.resp.scripting.scripts import MISSING
-from quorate.base import limits
-from quorate.base.errors import CallerError
+from quorate.base import limits, steps
+from quorate.base.failure import Failure
 from quorate.data import events
-from quorate.data.keys import Key, is_same_version
-from quorate.data.session import Failed, Session
-from quorate.data.transactions.at_leader import Declined, LeaderWorkspace, run_program, send_program
+from quorate.data.keys import Key
+from quorate.data.session import Failed
+from quorate.data.transactions import outbox
+from quorate.data.transactions.outbox import COMMITS, READS, WRITES, Submission
 from quorate.data.transactions.runner import WatchedKeyChanged
 from quorate.data.types.queues import Moved, Popped, Take
 from quorate.dynamo.versions.record import Context
-from quorate.metadata.users import EVERYTHING, Account, User
-from quorate.values.transactions.protocol import LeaderKeys
+from quorate.interface.notifications.protocol import Event
+from quorate.metadata.users import User
+from quorate.values.transactions.protocol import Group
 
 _ARGUMENTS_MAX: Final = 1_024
 _RESOLVE_MS: Final = 2 * limits.REQUEST_TIMEOUT_DEFAULT_MS
 """How long after its start a single command asks for an unknown outcome."""
+
+
+class Declined(Exception):
+    """No leader has run a program, or ever will. The caller must run it on this node."""
 
 
 class Program(msgspec.Struct, array_like=True, gc=False):
@@ -42,11 +45,19 @@ class Program(msgspec.Struct, array_like=True, gc=False):
     take: Take | None = None
     commands: Sequence[list[bytes]] = ()
     command: list[bytes] | None = None
+    """With `take`, it only names the events."""
     watched: Sequence[tuple[Key, Context]] = ()
     database: int = 0
     resp3: bool = False
     user: tuple[str, User, str] | None = None
     """The name, rights and address of a client that is no admin."""
+    # The remaining fields need feature level 11.
+    may_publish: bool = False
+    """True if every node counts the same subscribers, so that the leader can answer a script's PUBLISH."""
+    announces: bool = False
+    has_former_names: bool = False
+    library: bytes = b""
+    """For FCALL, the id of the code that the client's node has found."""
 
 
 class Ran(msgspec.Struct, array_like=True, gc=False):
@@ -60,20 +71,23 @@ class Ran(msgspec.Struct, array_like=True, gc=False):
     pushed: list[Key] = []
     is_aborted: bool = False
     """True if a watched key has changed."""
+    events: list[tuple[Key, list[Event]]] = []
+    published: list[tuple[bytes, bytes, bool]] = []
+    """The channel and message of each PUBLISH, and whether the channel is sharded."""
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode_program: Final = msgspec.msgpack.Decoder(Program).decode
 _decode_ran: Final = msgspec.msgpack.Decoder(Ran).decode
 
-# The client's node.
 
-
-async def run_command(call: Call, keys: Sequence[Key], arguments: list[bytes], only_reads: bool = False) -> bytes:
+async def run_command(
+    call: Call, keys: Sequence[Key], arguments: list[bytes], only_reads: bool = False, library: bytes = b""
+) -> bytes:
     """Run one command at the leader, and return its reply. Raises `Declined`, like the other `run_…` functions."""
     if len(arguments) > _ARGUMENTS_MAX:
         raise Declined
-    return (await _send(call, keys, only_reads, Program(command=arguments))).replies[0]
+    program = Program(command=arguments, library=library)
+    return (await _send_alone(call, keys, only_reads, program)).replies[0]
 
 
 async def run_commands(
@@ -82,14 +96,22 @@ async def run_commands(
     """Run commands as one transaction at the leader, and return their replies. Raises `WatchedKeyChanged`."""
     if sum(map(len, commands)) > _ARGUMENTS_MAX:
         raise Declined
-    ran = await _send(call, [*keys, *watched], only_reads, Program(commands=commands, watched=list(watched.items())))
+    program = Program(commands=commands, watched=list(watched.items()))
+    ran = await _send_alone(call, [*keys, *watched], only_reads, program)
     if ran.is_aborted:
         raise WatchedKeyChanged
     return ran.replies
 
 
 async def run_take(call: Call, take: Take) -> Ran:
-    return await _send(call, take.all_keys, False, Program(take))
+    command = list(call.command) if call.connection.announces else None
+    return await _send_alone(call, take.all_keys, False, Program(take, command=command))
+
+
+async def run_in_sequence(call: Call, keys: Sequence[Key], arguments: list[bytes], only_reads: bool) -> Ran:
+    """Run a command after the earlier ones of its connection. Without `keys`, it is declined when its turn comes."""
+    keys = keys if len(arguments) <= _ARGUMENTS_MAX else ()
+    return await _send(call, call.connection.sequence, keys, only_reads, Program(command=arguments if keys else None))
 
 
 def at_leader(command: Command) -> Command:
@@ -107,33 +129,70 @@ def at_leader(command: Command) -> Command:
     return command.handled_by(handler_of(run_there))
 
 
-def may_send(call: Call, keys: Sequence[Key]) -> bool:
+def group_for(call: Call, keys: Sequence[Key]) -> Group:
+    """Return the group whose leader can run the call's program, or () if there is none."""
     server = call.connection.server
-    is_plain = call.workspace is None and not (server.announces or server.first_release_names)
-    return is_plain and server.store.transactions().may_run(keys)
+    transactions = server.store.transactions()
+    needs_batches = server.announces or server.first_release_names
+    if call.workspace is not None or (needs_batches and not transactions.takes_batches()):
+        return ()
+    return transactions.group_for(keys)
 
 
-async def _send(call: Call, keys: Sequence[Key], only_reads: bool, program: Program) -> Ran:
-    if not may_send(call, keys):
+async def _send_alone(call: Call, keys: Sequence[Key], only_reads: bool, program: Program) -> Ran:
+    if not (group := group_for(call, keys)):
         raise Declined
-    account, connection, store = call.account, call.connection, call.database.store
+    ran = await _send(call, outbox.Sequence(), keys, only_reads, program, group)
+    call.database.store.count("transaction_aborts" if ran.is_aborted else "transaction_commits")
+    return ran
+
+
+async def _send(
+    call: Call, sequence: outbox.Sequence, keys: Sequence[Key], only_reads: bool, program: Program, group: Group = ()
+) -> Ran:
+    account, connection = call.account, call.connection
+    server, has_script = connection.server, _has_script(program)
     program.database, program.resp3 = connection.database, call.resp3
     program.user = None if account.everything else (account.name, account.user, connection.address)
-    encoded_program = _encode(program)
-    if len(encoded_program) > min(limits.ONE_ROUND_WRITES_BYTES_MAX, call.database.value_bytes_max):
-        raise Declined
+    program.may_publish = has_script and server.as_redis and server.store.transactions().takes_batches()
+    program.announces, program.has_former_names = server.announces, connection.has_former_names
+    if has_script and connection.tracker is not None:  # Only this node can track the keys that a script reads.
+        keys = group = ()
     if call.on_pop is not None:
         call.keeps_resolving = partial(_keeps_resolving, call, program, call.keeps_resolving)
-    ran: Ran = _decode_ran(await send_program(call, keys[0], encoded_program, only_reads))
-    store.count("transaction_aborts" if ran.is_aborted else "transaction_commits")
-    if connection.server.announces and not only_reads:  # A client has begun to track keys meanwhile.
-        store.notifications.doubt()  # A script may have written keys that it has not declared.
-        for key in keys:
-            call.note(key, events.UNNAMED)
+    kind = READS if only_reads else COMMITS if has_script or len(keys) > 1 else WRITES
+    submission = Submission(call, keys, _encode(program), kind, group)
+    result: outbox.Result = await steps.Wait(partial(server.outbox.submit, sequence, submission))
+    if result is None:
+        raise Declined
+    if isinstance(result, Failure):
+        raise Failed(result)
+    ran: Ran = _decode_ran(result)
+    if ran.published or server.announces:
+        _publish(call, ran, keys if not (program.announces or only_reads) else ())
     if ran.pushed:
         call.pushed.update(dict.fromkeys(ran.pushed))
         await call.await_waiters()
     return ran
+
+
+def _has_script(program: Program) -> bool:
+    commands = program.commands if program.command is None else [program.command]
+    return any(arguments[0][:4].lower() in (b"eval", b"fcal") for arguments in commands)
+
+
+def _publish(call: Call, ran: Ran, unannounced: Sequence[Key]) -> None:
+    """`unannounced` are the program's keys if a client has begun to track keys since it was sent."""
+    server = call.connection.server
+    for channel, message, sharded in ran.published:
+        server.publish(channel, message, sharded)
+    notifications = server.store.notifications
+    for key, named in ran.events:
+        notifications.announce(*key, named, call.client)
+    if unannounced and server.announces:
+        notifications.doubt()  # A script may have written keys that it has not declared.
+        for key in unannounced:
+            call.note(key, events.UNNAMED)
 
 
 def _keeps_resolving(call: Call, program: Program, otherwise: Callable[[], bool]) -> bool:
@@ -142,90 +201,3 @@ def _keeps_resolving(call: Call, program: Program, otherwise: Callable[[], bool]
     if call.on_pop is not None and any(map(call.connection.server.may_pop, commands)):
         call.on_pop()
     return otherwise()
-
-
-# The leader.
-
-
-class _LeaderCall(Call):
-    """The session of a program. Its client is on another connection, usually of another node."""
-
-    announces = False
-
-    def __init__(self, connection: RespConnection, workspace: LeaderWorkspace, account: Account) -> None:
-        Session.__init__(self, connection.server.database, account)
-        self.store = self.workspace = workspace
-        self.connection, self.resp3, self.on_pop = connection, connection.resp3, None
-
-    def hold(self, size: int) -> None:
-        """Charge nothing: a program is small, and never waits."""
-
-    def renew_rights(self) -> None:
-        """Keep the rights that came with the program."""
-
-    def note(self, key: Key, effects: Sequence[bytes]) -> None:
-        """Announce nothing: no client listened when the program was sent."""
-
-    @property
-    def connected(self) -> bool:
-        return True
-
-
-class ProgramRunner:
-    """Runs the programs that reach this node as a leader."""
-
-    def __init__(self, server: RespListener) -> None:
-        self._server = server
-        self._connection = RespConnection(server, 0, {})
-        """Stands in for the client's connection. It has no socket."""
-        self._connection.set_unordered(True)
-
-    def run(self, encoded_program: bytes, keys: LeaderKeys) -> bytes | None:
-        """Implements `values.transactions.protocol.RunProgram`."""
-        server, connection, account = self._server, self._connection, EVERYTHING
-        try:
-            program: Program = _decode_program(encoded_program)
-        except msgspec.DecodeError:
-            return None
-        connection.database, connection.resp3 = program.database, program.resp3
-        if program.user is not None:
-            name, user, connection.address = program.user
-            account = Account(name, user)
-        workspace = LeaderWorkspace(server.store, keys, server.database.random)
-        call = _LeaderCall(connection, workspace, account)
-        try:
-            ran = run_program(workspace, _run(call, program) if program.take is None else _take(call, program.take))
-        except (Failed, CallerError):
-            return None
-        if ran is None or MISSING in ran.replies:
-            return None
-        ran.pushed = list(call.pushed)
-        return _encode(ran)
-
-
-async def _run(call: Call, program: Program) -> Ran | None:
-    assert call.workspace is not None
-    table, clock = call.connection.server.commands, call.database.clock
-    if not all(is_same_version(call.workspace.reads[key].context, seen) for key, seen in program.watched):
-        return Ran(is_aborted=True)
-    if program.command is not None:
-        run = table.all[program.command[0].upper()].run
-        assert run is not None, "only data commands are sent"
-        return Ran([encoded(await call.outcome(run(call, program.command)))])
-    ran, size_bytes, ends_ms = Ran(), 0, clock.monotonic_ms() + limits.SCRIPT_COMMANDS_MS_MAX
-    for arguments in program.commands:
-        if clock.monotonic_ms() > ends_ms or size_bytes > limits.ONE_ROUND_WRITES_BYTES_MAX:
-            return None
-        ran.replies.append(await execute(call, table.all[arguments[0].upper()], arguments))
-        size_bytes += len(ran.replies[-1])
-    return ran
-
-
-async def _take(call: Call, take: Take) -> Ran:
-    assert call.workspace is not None
-    taken = await take.run(call)
-    for key in take.keys if call.pushed else ():
-        call.pushed.pop(key, None)  # A rotation writes its own key, and must not await itself.
-    if taken is None:
-        return Ran(seen=[call.workspace.reads[key].context for key in take.keys])
-    return Ran(moved=taken) if isinstance(taken, Moved) else Ran(popped=taken)

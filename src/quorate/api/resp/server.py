@@ -12,7 +12,7 @@ from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
 from quorate.api.resp.peers import sentinel, subscriber_counts
 from quorate.api.resp.pipeline import NO_KEYS, Ticket
-from quorate.api.resp.programs import ProgramRunner
+from quorate.api.resp.program_runner import ProgramRunner
 from quorate.api.resp.rights import ARGUMENT_BYTES_SHOWN, NEEDS
 from quorate.api.resp.tracking import IDS_PER_NODE
 from quorate.base.errors import CallerError

@@ -49,7 +49,9 @@ WRITE: Final = 12
 COMMIT_ALL: Final = 13
 """Commit without intents, because all keys are in one replica group (`node.consistent.groups.commits`)."""
 RUN: Final = 14
-"""Run a whole transaction at the group's leader (`node.consistent.groups.programs`)."""
+"""Run one program, a whole transaction, at the group's leader (`node.consistent.groups.programs`). Feature level 10."""
+RUN_BATCH: Final = 15
+"""Run a `Batch` of programs there (`node.consistent.groups.batches`)."""
 
 NO_VERSION: Final = {1: 1}
 """A version that no key has, because member 0 does not exist."""
@@ -58,6 +60,16 @@ NO_VERSION: Final = {1: 1}
 OPEN: Final = 0
 COMMITTED: Final = 1
 ABORTED: Final = 2
+
+Batch = list[list[bytes]]
+"""A list of *sequences*: programs that must take effect in order. For each sequence, the outcomes of a batch have the
+results of the programs that ran. If some did not, one of these reasons follows."""
+DECLINED: Final = 0
+"""The next program cannot run at the leader."""
+NEXT_BATCH: Final = 1
+"""Send the rest again."""
+OWN_BATCH: Final = 2
+"""Send the rest again without other sequences, because it has to wait for the disk or for another transaction."""
 
 
 def refused_put(bucket: bytes, key: bytes) -> PutRequest:
@@ -72,7 +84,7 @@ def is_ordinary(step: Step | None) -> bool:
 
 def is_repeatable(step: Step | None) -> bool:
     """True if a numbered put with this step may be sent again, because it finds the reply to its first attempt."""
-    return step is None or step.action in (WRITE, COMMIT_ALL, RUN)
+    return step is None or step.action in (WRITE, COMMIT_ALL, RUN, RUN_BATCH)
 
 
 def is_speculative(request: object) -> bool:
@@ -169,7 +181,12 @@ class LeaderKeys(Protocol):
 
     def roll_back(self, savepoint: int) -> None: ...
 
+    def postpone(self) -> None:
+        """Leave this program to the next batch. It must not be the first of this one."""
 
+
+Group = tuple[int, ...]
+"""A replica group, named by its voters."""
 RunProgram = Callable[[bytes, LeaderKeys], bytes | None]
 """Runs a program without a pause. Returns its result, or None to decline it."""
 
@@ -180,8 +197,19 @@ class Transactions(Protocol):
     def commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
         """Write all keys or none, at one moment between the call and the reply."""
 
-    def may_run(self, keys: Sequence[KeyName]) -> bool:
-        """True if one leader can run a program on these keys."""
+    def group_for(self, keys: Sequence[KeyName]) -> Group:
+        """Return the group whose leader can run a program on these keys now, or () if there is none."""
+
+    def takes_batches(self) -> bool:
+        """True if the cluster's feature level allows `label_batch`."""
+
+    def label_batch(
+        self, group: Group, slot: int, batch: Batch, uses: Sequence[tuple[KeyName, bool]]
+    ) -> tuple[PutRequest, Callable[[], None]]:
+        """Like `label`, for the put that takes a batch to the leader. No other unanswered batch may have this `slot`.
+
+        `uses` has each program's first key, and whether the program may write.
+        """
 
     def label_program(self, key: KeyName, program: bytes) -> tuple[PutRequest, Callable[[], None]]:
         """Like `label`, for the put that takes a program to the leader of its first key. If that put is done, its

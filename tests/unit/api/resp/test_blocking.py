@@ -274,7 +274,7 @@ def test_a_node_that_stops_delivers_what_it_has_taken_and_takes_no_more(monkeypa
     first, second, producer = clients.client(), clients.client(), clients.client(2)
     producer.call("RPUSH", KEY, "a", "b")
     on_first_write(clients, monkeypatch, lambda: [one.connection.close_after_replies() for one in (first, second)])
-    clients.cluster.nodes[1].transactions().may_run = lambda keys: False  # So the second pop has to wait.
+    clients.cluster.nodes[1].transactions().group_for = lambda keys: ()  # So the second pop has to wait.
     first.send(("BLPOP", KEY, 0))
     second.send(("BLPOP", KEY, 0))
     assert first.replies() == [[KEY.encode(), b"a"]] and second.replies() == [None]

@@ -126,7 +126,7 @@ def test_many_undeclared_keys_take_few_runs(nodes: int) -> None:
 def test_a_few_undeclared_keys_need_no_rerun_unless_the_local_copy_is_stale() -> None:
     clients = Clients(3)
     client, database = clients.client(), clients.servers[1].database
-    clients.cluster.nodes[1].transactions().may_run = lambda keys: False
+    clients.cluster.nodes[1].transactions().group_for = lambda keys: ()
     read, add = "return redis.call('GET', 'job')", "return redis.call('INCR', 'job')"
     assert (answer(client, "EVAL", add, 1, "queue"), database.workspaces) == (1, 1)
     for script, wanted in ((read, b"2"), (add, 4)):
@@ -161,7 +161,7 @@ def test_other_scripts_run_during_a_long_one_and_see_nothing_of_it(monkeypatch: 
         return run(self, *arguments)
 
     monkeypatch.setattr(Scripts, "run", noting)
-    clients.cluster.nodes[1].transactions().may_run = lambda keys: False  # A leader would add a run that it declines.
+    clients.cluster.nodes[1].transactions().group_for = lambda keys: ()  # A leader would add a run that it declines.
     script = "redis.setresp(3) " + COUNT + "return redis.call('GET', KEYS[2]) == nil and ARGV[1]"
     long.send(("EVAL", script, 2, "n", "none", "own"))
     other.send(("GET", "n"), ("EVAL", "return {redis.call('GET', KEYS[1]) == false, ARGV[1]}", 1, "k", "other"))

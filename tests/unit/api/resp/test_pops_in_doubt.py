@@ -19,7 +19,7 @@ MOVE = ("BLMOVE", KEY, "b:work", "LEFT", "LEFT", 0)
 @pytest.fixture(autouse=True, params=["at the leader", "at the client's node"])
 def place(request, monkeypatch):
     if request.param != "at the leader":
-        monkeypatch.setattr(Committer, "may_run", lambda self, keys: False)
+        monkeypatch.setattr(Committer, "group_for", lambda self, keys: ())
 
 
 def begin(pop: tuple[Any, ...], done: bool, *before: str) -> tuple[TransactionCluster, Client, Outage]:

@@ -32,6 +32,7 @@ from quorate.api.resp.commands import (
 )
 from quorate.api.resp.commands.discovery import cluster, sentinel
 from quorate.api.resp.programs import at_leader
+from quorate.api.resp.sequences import in_sequence
 
 _TYPES = (strings, bitmaps, hashes, sets, sorted_sets, geo, lists, blocking, streams, hyperloglogs)
 _KEYS = (expiry, generic, all_keys)
@@ -50,6 +51,8 @@ _AT_LEADER = (
 def _table(commands: list[Command]) -> dict[bytes, Command]:
     table = {one.name.upper().encode(): at_leader(one) if one.name in _AT_LEADER else one for one in commands}
     assert len(table) == len(commands), "each command has one definition"
+    for command in table.values():
+        command.in_sequence = in_sequence(command)
     return table
 
 

@@ -15,7 +15,7 @@ from quorate.api.resp.call import Call, on_keys
 from quorate.api.resp.command import ANY_NUMBER, WRITE, Command
 from quorate.api.resp.commands.sorted_sets import pairs_reply
 from quorate.api.resp.options import INTEGER_MAX
-from quorate.api.resp.pops import taking
+from quorate.api.resp.pops import run_take
 from quorate.base.errors import CallerError
 from quorate.data.types import lists, queues
 from quorate.values.elements.elements import LIST, SORTED_SET
@@ -111,8 +111,10 @@ async def lmpop(call: Call, arguments: list[bytes]) -> bytes:
     """LMPOP numkeys key [key …] LEFT | RIGHT [COUNT n]"""
     request = _multiple(call, arguments[1:], LIST)
     lists.require_order(call, request.keys)
-    taken = await taking(call, request.keys, lambda inside: request.take(inside, request.keys, False))
-    return replies.null_array(call.resp3) if taken is None else taken.reply
+    assert request.pop is not None
+    take, encode = request.pop
+    taken = await run_take(call, take)
+    return replies.null_array(call.resp3) if taken is None else encode(taken).reply
 
 
 def _move(call: Call, arguments: list[bytes]) -> Request:

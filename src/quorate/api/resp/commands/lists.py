@@ -118,7 +118,7 @@ async def lmove(call: Call, arguments: list[bytes]) -> bytes:
         raise CallerError("syntax error; after the keys, LEFT or RIGHT must stand for each")
     source, target = call.key(arguments[1]), call.key(arguments[2])
     from_left, to_left = ends[0] == b"LEFT", ends[1] == b"LEFT"
-    if not pops.can_requeue(call, [source, target]):
+    if not pops.will_undo(call, [source, target]):
         return replies.optional(await lists.move(call, source, target, from_left, to_left), call.resp3)
     moved = await pops.run_take(call, queues.Take([source], LIST, not from_left, 1, target, not to_left))
     return replies.optional(moved.value if isinstance(moved, queues.Moved) else None, call.resp3)

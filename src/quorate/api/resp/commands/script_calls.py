@@ -144,7 +144,7 @@ class ScriptCalls:
         self._published_bytes += len(channel) + len(message)
         if self._published_bytes > SCRIPT_DATA_BYTES_MAX:
             raise CallerError(f"a script publishes at most {SCRIPT_DATA_BYTES_MAX // MIB} MiB")
-        workspace.after_commit.append(partial(server.publish, channel, message, sharded))
+        workspace.after_commit.append(partial(self._call.publish, channel, message, sharded))
         return replies.integer(
             server.subscriptions.count(channel, sharded) + server.subscriber_counts.elsewhere(channel, sharded)
         )

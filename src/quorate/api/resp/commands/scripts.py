@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from math import inf
 from typing import Final
 
 import msgspec
@@ -19,6 +18,7 @@ from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.commands.script_calls import ScriptCalls
 from quorate.api.resp.options import flag, integer_amount, parse_options
 from quorate.api.resp.pops import until_known
+from quorate.api.resp.programs import Declined
 from quorate.api.resp.scripting import libraries
 from quorate.api.resp.scripting.libraries import Library
 from quorate.api.resp.scripting.sandbox import Invocation
@@ -27,13 +27,10 @@ from quorate.base.errors import CallerError
 from quorate.data.glob import compile_glob, matches
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Session
-from quorate.data.transactions.at_leader import Declined
 from quorate.data.transactions.lookahead import Lookahead
 from quorate.data.typed import dumps
 
 _GROUP: Final = "scripting"
-_DECLINED_MS: Final = 1_000
-"""For this long, a script that a leader has declined runs on the client's node."""
 _DUMPED: Final = b"application/vnd.quorate.functions+json"
 _POLICIES: Final = (b"APPEND", b"REPLACE", b"FLUSH")
 _PATTERN_BYTES_MAX: Final = 1024
@@ -59,7 +56,7 @@ def _evaluating(name: str, summary: str, read_only: bool) -> Command:
         require_no_conflicts(call.store, keys, "scripts need")
         invocation, source = Invocation(names, others, call.resp3, call.database.random()), None
         if is_function:
-            function, digest, source = await call.connection.server.libraries.function(arguments[1])
+            function, digest, source = await call.connection.server.libraries.function(arguments[1], call.library)
             scripts.receive(source, digest)
             invocation, only_reads = invocation._replace(function=function.name.encode()), "no-writes" in function.flags
             if read_only and not only_reads:
@@ -70,7 +67,7 @@ def _evaluating(name: str, summary: str, read_only: bool) -> Command:
             if source is None:
                 return MISSING
             only_reads = read_only or b"no-writes" in flags_of(source)
-        there = None if is_function else partial(_at_leader, keys, digest, arguments[2:], only_reads)
+        there = partial(_at_leader, keys, digest, arguments, only_reads)
         return await until_known(call, keys, _Runs(digest, source, invocation, only_reads).run, there=there)
 
     flags = (*(READ if read_only else WRITE), "noscript")
@@ -79,16 +76,21 @@ def _evaluating(name: str, summary: str, read_only: bool) -> Command:
 
 async def _at_leader(keys: list[Key], digest: bytes, arguments: list[bytes], only_reads: bool, call: Call) -> bytes:
     server, now_ms = call.connection.server, call.database.clock.monotonic_ms()
-    scripts = server.scripts
-    if now_ms < scripts.declined_ms.get(digest, -inf) + _DECLINED_MS or not programs.may_send(call, keys):
+    scripts, is_function = server.scripts, arguments[0][:1] in b"fF"
+    if scripts.was_declined(digest, now_ms) or not programs.group_for(call, keys):
+        raise Declined
+    if is_function and not server.store.transactions().takes_batches():
         raise Declined
     try:
+        if is_function:
+            return await programs.run_command(call, keys, arguments, only_reads, digest)
         name = b"EVALSHA_RO" if only_reads else b"EVALSHA"
-        return await programs.run_command(call, keys, [name, digest, *arguments], only_reads)
+        return await programs.run_command(call, keys, [name, digest, *arguments[2:]], only_reads)
     except Declined:
         if (source := scripts.body_of(digest)) is not None:
             scripts.declined_ms[digest] = call.database.clock.monotonic_ms()
-            server.store.publish(CHANNEL, source, True)  # The leader may lack it.
+            if not is_function:
+                server.store.publish(CHANNEL, source, True)  # The leader may lack it.
         raise
 
 

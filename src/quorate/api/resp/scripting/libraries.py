@@ -94,9 +94,18 @@ class Libraries:
         self._version: Context | None = None
         self._functions: dict[bytes, tuple[Function, bytes, bytes]] = {}
 
-    async def function(self, name: bytes) -> tuple[Function, bytes, bytes]:
-        """Return a function, its library's id in the cache of scripts, and that code. Any user may call functions."""
-        read_ms = self._database.clock.monotonic_ms()
+    async def function(self, name: bytes, code_id: bytes = b"") -> tuple[Function, bytes, bytes]:
+        """Return a function, its library's id in the cache of scripts, and that code. Any user may call functions.
+
+        A leader passes the `code_id` that the client's node has found. If it has that code, it need not read the key.
+        """
+        read_ms, known = self._database.clock.monotonic_ms(), self._functions.get(name.lower())
+        if known is not None and known[1] == code_id:
+            return known
+        if code_id:  # The program is declined at this pause, and a later one finds the code.
+            session = Session(self._database)
+            session.run(self.function(name), lambda _: None)
+            await session.pause()
         if read_ms - self._read_ms >= _LEASE_MS:
             session = Session(self._database)
             version, functions = (await session.get(_KEY)).context, self._functions

@@ -24,6 +24,7 @@ CHANNEL: Final = b"\0script"
 """The channel on which nodes publish new scripts. A client that publishes there only loads a script."""
 FLAGS: Final = (b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
 MISSING: Final = replies.error("NOSCRIPT", "No matching script. Please use EVAL.")
+_DECLINED_MS: Final = 1_000
 _FIRST_LINE_BYTES_MAX: Final = 1024
 _OWN_PLACE: Final = re.compile(r"^(?:sandbox|bounds|codecs|patterns|random|replies|struct):\d+:")
 """The start of an error that arose in one of the sandbox's own Lua files, which mean nothing to a script's author."""
@@ -72,6 +73,10 @@ class Scripts:
 
     def __contains__(self, digest: bytes) -> bool:
         return digest in self._bodies
+
+    def was_declined(self, digest: bytes, now_ms: float) -> bool:
+        """True if a leader has declined the script so recently that it should run on the client's node."""
+        return digest in self.declined_ms and now_ms < self.declined_ms[digest] + _DECLINED_MS
 
     def is_compiled(self, digest: bytes) -> bool:
         return digest in self._functions

@@ -45,6 +45,7 @@ from quorate.values.transactions.protocol import (
     PREPARE,
     RESERVE,
     RUN,
+    RUN_BATCH,
     is_ordinary,
 )
 
@@ -55,6 +56,7 @@ RING_DELAY_MS: Final = 50
 """How long a write waits for this node to get a newer ring, after another node has reported the bucket as deleted or
 replaced."""
 CLOSED_WAIT_MS: Final = 2_000
+_WRITING_STEPS: Final = (PREPARE, COMMIT, COMMIT_ALL, RUN, RUN_BATCH)
 
 
 def is_refusal(result: object) -> bool:
@@ -65,7 +67,7 @@ def is_refusal(result: object) -> bool:
 def _needs_live(request: GetRequest | PutRequest) -> bool:
     """True if the request must be refused in a retired bucket epoch. False for the steps that finish a transaction."""
     step = request.step if isinstance(request, PutRequest) else None
-    return step is None or is_ordinary(step) or step.action in (PREPARE, GUARD, COMMIT, COMMIT_ALL, RUN, RESERVE)
+    return step is None or is_ordinary(step) or step.action in (*_WRITING_STEPS, GUARD, RESERVE)
 
 
 def _begins_a_write(put: PutRequest) -> bool:
@@ -74,7 +76,7 @@ def _begins_a_write(put: PutRequest) -> bool:
     if put.origin_node is not None and not takes_data(put.changes):
         return False
     if put.step is not None and not is_ordinary(put.step):
-        return put.step.action in (PREPARE, COMMIT, COMMIT_ALL, RUN)
+        return put.step.action in _WRITING_STEPS
     is_never_met = put.condition == IF_UNCHANGED and put.context is not None and put.context.clock == NO_VERSION
     return put.delivery is None or not is_never_met
 

@@ -22,6 +22,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.pages.incremental_writes import PRECOMPUTATIONS_MAX, precompute
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.forward import Forwarder
+from quorate.node.consistent.groups.batches import BatchRun
 from quorate.node.consistent.groups.commits import (
     NEEDS_INTENTS,
     apply_all,
@@ -29,7 +30,7 @@ from quorate.node.consistent.groups.commits import (
     others_of,
     result_without_running,
 )
-from quorate.node.consistent.groups.key_writes import KeyWrite, is_group_ballot, latest_record
+from quorate.node.consistent.groups.key_writes import KeyWrite, is_group_ballot, latest_record, mark_transaction
 from quorate.node.consistent.groups.leader import Leader, Reply
 from quorate.node.consistent.groups.loads import Loads
 from quorate.node.consistent.groups.programs import GroupKeys
@@ -37,7 +38,7 @@ from quorate.node.consistent.lock_table import LockTable
 from quorate.node.consistent.proposals import OwnEvents, apply_once
 from quorate.replica.registers.register_store import Held
 from quorate.values.elements.changes import IF_UNCHANGED, long_write_ms
-from quorate.values.intent_types import KeyName
+from quorate.values.intent_types import KeyName, Step
 from quorate.values.pages.incremental_write import NeedsSteps
 from quorate.values.pages.page_set import PageSet
 from quorate.values.registers.register_values import RegisterValue, Result
@@ -49,12 +50,12 @@ from quorate.values.transactions.protocol import (
     COMMIT_ALL,
     RESERVE,
     RUN,
+    RUN_BATCH,
     RunProgram,
     is_repeatable,
     is_speculative,
     needs_sync,
 )
-from quorate.values.transactions.traces import ANY, WRITTEN
 
 _PROGRAMS_MS_MAX: Final = 10.0
 """Once programs have taken this long in one iteration of the event loop, the others wait for the next."""
@@ -95,11 +96,11 @@ def lacking_majority(node: NodeContext, missing: list[int]) -> str:
 
 
 def _commit_of(one: WaitingRequest) -> PutRequest | None:
-    """The request of `one` if it is a commit or a program, which may use other keys too."""
+    """The request of `one` if it is a commit, a batch or a program, which may use other keys too."""
     request = one.request
     if not isinstance(request, PutRequest) or request.step is None:
         return None
-    return request if request.step.action in (COMMIT_ALL, RUN) else None
+    return request if request.step.action in (COMMIT_ALL, RUN, RUN_BATCH) else None
 
 
 class Executor:
@@ -183,7 +184,7 @@ class Executor:
             self._precompute(job, wanted, value.pages)
             return False
         syncs_step = self._registers.syncs_transactions and any(map(_needs_sync, batch))
-        if write.encode(node, leader.ballot, 0):
+        if write.encode(node, leader.ballot):
             leader.write(key, write.body, write.store(node), bucket.synced or syncs_step, write.changes_pending)
         synced = syncs_step or (bucket.synced and bool(write.body)) or leader.awaits_sync(key)
         for one, result in zip(batch, results, strict=True):
@@ -197,8 +198,8 @@ class Executor:
         """Run a transaction's commit: check the versions of all its keys, and write all of them or none."""
         node, step = self._node, request.step
         assert step is not None
-        if step.action == RUN:
-            return self._program(leader, job, request)
+        if step.action != COMMIT_ALL:
+            return self._programs(leader, job, request, step)
         others = others_of(node, self._live_buckets, request)
         keys = [job.key, *others]
         refusal = None
@@ -213,31 +214,33 @@ class Executor:
         writes = [self._begin(key, held, [others.get(key, request)], None) for key, held in found.items()]
         locked = [key for key in keys if self._lock_table.holds_off(key, step.ticket)]
         result, writes = apply_all(node, leader.term.ring_version, request, others, writes, locked, refusal)
-        if self._append(leader, job, result, keys, writes):
+        changed = [write for write in writes if write.value.dot is not None]
+        mark_transaction(changed)
+        self._append(leader, job, result, keys, writes)
+        if changed:
             self._lock_table.release(keys, step.ticket)
         return True
 
     def _append(
         self, leader: Leader, job: Job, result: Result | Blocked, keys: list[bytes], writes: list[KeyWrite]
-    ) -> bool:
-        """Put the `writes` of a transaction that has used `keys` into one entry. True if it has changed a value."""
-        node = self._node
-        changed = [write for write in writes if write.value.dot is not None]
-        buckets = {write.key[2 : 3 + write.key[2]] for write in changed}
-        trace = 0 if len(changed) < 2 else WRITTEN if len(buckets) == 1 else ANY
-        writes = [write for write in writes if write.encode(node, leader.ballot, trace if write in changed else 0)]
+    ) -> None:
+        """Put the `writes` of a transaction or batch that has used `keys` into one entry."""
+        node, ballot = self._node, leader.ballot
+        writes = [write for write in writes if write.encode(node, ballot)]
         pushes = [write.store(node) for write in writes]
         synced = any(node.view.bucket_of(write.key).synced for write in writes)
+        has_transaction = any(write.trace for write in writes)
         for write, push in zip(writes, pushes, strict=True):
-            leader.write(write.key, write.body, push, synced or len(writes) > 1, trace > 0)
-        synced = synced or (trace > 0 and self._registers.syncs_transactions) or any(map(leader.awaits_sync, keys))
+            leader.write(write.key, write.body, push, synced or len(writes) > 1, has_transaction)
+        synced = synced or (has_transaction and self._registers.syncs_transactions)
+        synced = synced or any(map(leader.awaits_sync, keys))
         self._hold(leader, job.key, job.requests[0], result, bool(writes), synced, [write.key for write in writes])
-        return bool(changed)
 
     # --- programs ---
 
-    def _program(self, leader: Leader, job: Job, request: PutRequest) -> bool:
-        node, one, delivery = self._node, job.requests[0], request.delivery
+    def _programs(self, leader: Leader, job: Job, request: PutRequest, step: Step) -> bool:
+        """Run a batch, or a program that has arrived alone."""
+        node, clock, delivery = self._node, self._node.ports.clock, request.delivery
         if self._programs_ms > _PROGRAMS_MS_MAX:
             node.ports.scheduler.call_soon(partial(self._resume, job))
             return False
@@ -245,39 +248,45 @@ class Executor:
         if self._must_load(leader, job.key, held):
             self._load(job, [job.key])
             return False
-        keys = GroupKeys(node.ports.clock.wall_ms(), partial(self._open, leader, request))
+        keys = GroupKeys(clock.wall_ms(), partial(self._open, leader, request))
         first = self._begin(job.key, held, [request], None, keys)
         result = result_without_running(node, leader.term.ring_version, delivery, first.value)
         if result is not None:
             self._append(leader, job, result, [job.key], [first])
             return True
         assert delivery is not None
-        keys.first = first
-        reply = self._timed(request, keys)
-        if keys.cold and self._awaits_disk(job, [keys.cold]):
+        keys.first, began_ms = first, clock.monotonic_ms()
+        batch = BatchRun(keys, self.run_program, clock, delivery) if step.action == RUN_BATCH else None
+        reply = None
+        if batch is None:
+            reply = self.run_program(step.puts, keys)
+        else:
+            batch.run(step.puts)
+        self._add_time(clock.monotonic_ms() - began_ms)
+        if keys.cold and self._awaits_disk(job, keys.cold):
             return False
-        if (keys.unloaded or keys.is_held) and one.waits < _WAITS_MAX:
-            one.waits += 1
-            if keys.unloaded:
-                self._load(job, keys.unloaded)
-                return False
-            one.hold()
-            node.ports.scheduler.call_later(1 << one.waits, partial(node.queues.resume, job.key, [one]))
-            return True
-        result, writes = keys.conclude(request, delivery, reply)
+        if (keys.unloaded or (batch or keys).is_held) and job.requests[0].waits < _WAITS_MAX:
+            return self._wait_for_keys(job, keys.unloaded)
+        result, writes = keys.conclude(request, delivery, reply) if batch is None else batch.conclude(request)
         self._append(leader, job, result, [write.key for write in writes], writes)
         return True
 
-    def _timed(self, request: PutRequest, keys: GroupKeys) -> bytes | None:
-        """Run a program, and add its duration to that of the others in this iteration of the event loop."""
-        assert request.step is not None
-        ports = self._node.ports
-        began_ms = ports.clock.monotonic_ms()
-        reply = self.run_program(request.step.puts, keys)
+    def _wait_for_keys(self, job: Job, unloaded: list[bytes]) -> bool:
+        """Run the job's programs again after a load, or else after a pause. Returns False if the job has paused."""
+        node, one = self._node, job.requests[0]
+        one.waits += 1
+        if unloaded:
+            self._load(job, unloaded)
+            return False
+        one.hold()
+        node.ports.scheduler.call_later(1 << one.waits, partial(node.queues.resume, job.key, [one]))
+        return True
+
+    def _add_time(self, duration_ms: float) -> None:
+        """Add to the time that programs have taken in this iteration of the event loop."""
         if not self._programs_ms:
-            ports.scheduler.call_soon(self._begin_iteration)
-        self._programs_ms += ports.clock.monotonic_ms() - began_ms
-        return reply
+            self._node.ports.scheduler.call_soon(self._begin_iteration)
+        self._programs_ms += duration_ms
 
     def _begin_iteration(self) -> None:
         self._programs_ms = 0.0
@@ -292,7 +301,7 @@ class Executor:
         if keys.first is not None and key == keys.first.key:
             return None if keys.is_held else keys.first
         if self._may_wait and self._cold_reads.cold_for([key], True):
-            keys.cold = key
+            keys.cold.append(key)
             return None
         held = latest_record(self._registers, leader.tail, leader, key)
         pending = pending_of(held.register)

@@ -19,6 +19,7 @@ from quorate.values.pages.layout import is_paged
 from quorate.values.registers.register_types import NO_BALLOT, Ballot, Register
 from quorate.values.registers.register_values import RegisterValue
 from quorate.values.registers.registers import latest, pending_of
+from quorate.values.transactions.traces import ANY, WRITTEN
 
 
 def is_group_ballot(ballot: Ballot) -> bool:
@@ -45,6 +46,8 @@ class KeyWrite:
         self.size_bytes = len(held.body)
         self.found: GetResult | None = None
         """In a program, the result of the last get, until the next put."""
+        self.trace = 0
+        """The flags that a transaction of several keys leaves in the record (`values.transactions.traces`)."""
         self._held = held
         self._register = Register({}, [])
         self._base = base
@@ -56,12 +59,12 @@ class KeyWrite:
             return held.register
         return latest([held.register], partial(pages.synced, key))
 
-    def encode(self, node: NodeContext, ballot: Ballot, trace: int) -> bool:
+    def encode(self, node: NodeContext, ballot: Ballot) -> bool:
         """Build `body`, or return False if the record stays. Raises `CallerError`, `Overloaded`.
 
         A record from before the group is written again even if it is unchanged, since it may never have been decided.
         """
-        value, held = self.value, self._held
+        value, held, trace = self.value, self._held, self.trace
         if value.record is None or not (value.changed or not is_group_ballot(held.ballot)):
             return False
         self.changes_pending = value.pending != pending_of(held.register)
@@ -79,3 +82,11 @@ class KeyWrite:
         if is_paged(self._register) or self.value.pages.shown:
             return node.storage.pages.commit(self.value.pages, self._register)
         return None
+
+
+def mark_transaction(changed: list[KeyWrite]) -> None:
+    """Note that one transaction has changed these keys."""
+    if len(changed) > 1:
+        trace = WRITTEN if len({write.key[2 : 3 + write.key[2]] for write in changed}) == 1 else ANY
+        for write in changed:
+            write.trace |= trace

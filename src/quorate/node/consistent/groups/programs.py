@@ -1,7 +1,7 @@
-"""Runs a whole command, `MULTI` or script at the leader of its keys' group.
+"""Runs a *program*, a whole command, `MULTI` or script, at the leader of its keys' group.
 
-The client's node sends it as a *program*: a put of its first key, whose step `RUN` carries bytes that only the front
-end understands. So it is forwarded and repeated like any write, and that key's completion record keeps its reply.
+A program is bytes that only the front end understands. It arrives in a batch (`batches`). At feature level 10 it
+arrives alone, in a put of its first key, whose completion record then keeps its reply.
 
 A program works on the latest records without a pause, so it cannot lose a race. If it needs anything else, such as a
 key of another group, the leader *declines*: it changes nothing, and the client's node runs an optimistic transaction
@@ -25,7 +25,7 @@ from quorate.base.limits import (
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Dot, Record
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
-from quorate.node.consistent.groups.key_writes import KeyWrite
+from quorate.node.consistent.groups.key_writes import KeyWrite, mark_transaction
 from quorate.values.elements.changes import adopts, is_long
 from quorate.values.intent_types import KeyName
 from quorate.values.pages.page_set import PageSet
@@ -33,12 +33,13 @@ from quorate.values.plain.results import got
 from quorate.values.requests import Delivery, PutRequest
 
 _DECLINED: Final = Failure("unavailable", "the transaction runs again on the client's node")
+NOT_RUN: Final = PutResult(EMPTY_CONTEXT, 0, (), False)
 
 
 class GroupKeys:
-    """The keys as one run of a program sees them. Implements `values.transactions.protocol.LeaderKeys`.
+    """The keys as the programs of one batch see them. Implements `values.transactions.protocol.LeaderKeys`.
 
-    It is also the run's clock, which stands still.
+    It is also their clock, which stands still.
     """
 
     def __init__(self, now_ms: int, begin: Callable[[KeyName, GroupKeys], KeyWrite | None]) -> None:
@@ -47,16 +48,21 @@ class GroupKeys:
         self._begin = begin
         self._keys: dict[KeyName, KeyWrite] = {}
         self._undo: list[tuple[KeyWrite, Record | None, Dot | None]] = []
+        """The puts of the running program."""
         self._records_bytes = self._values_bytes = 0
         self.first: KeyWrite | None = None
-        """The key that the program was sent to, which keeps its reply. The program itself may not use it."""
+        """The key that the programs were sent to, which keeps their replies."""
+        self.has_written = False
+        """True if a program that was kept has changed a key."""
         self.is_declined = False
+        self.is_postponed = False
+        """True if the running program was declined, but may run first in another batch."""
+        self.is_held = False
+        """True if the running program was declined because another transaction holds a key."""
         self.unloaded: list[bytes] = []
         """The storage keys whose records may be outdated here (`loads`). The run goes on, to find all of them."""
-        self.cold = b""
-        """The storage key at which the run was declined because it must come from a slow disk, or empty."""
-        self.is_held = False
-        """True if the run was declined because another transaction holds a key."""
+        self.cold: list[bytes] = []
+        """The storage keys at which programs were declined because they must come from a slow disk."""
 
     def wall_ms(self) -> int:
         return self._now_ms
@@ -64,13 +70,39 @@ class GroupKeys:
     def monotonic_ms(self) -> float:
         return 0.0
 
-    def conclude(
-        self, request: PutRequest, delivery: Delivery, reply: bytes | None
-    ) -> tuple[PutResult, list[KeyWrite]]:
-        """End the run, whose result was `reply`. Returns the result of its put, and the keys that this depends on."""
+    def changed(self) -> list[KeyWrite]:
+        """The keys that the running program has changed."""
+        return list({write.key: write for write, record, _ in self._undo if write.value.record is not record}.values())
+
+    def keep_program(self, changed: list[KeyWrite]) -> None:
+        """End the running program, which has `changed` these keys."""
+        mark_transaction(changed)
+        self.has_written = self.has_written or bool(changed)
+        self._undo = []
+
+    def drop_program(self) -> None:
+        """End the running program, and undo its writes."""
+        self.roll_back(0)
+        self.is_declined = self.is_postponed = self.is_held = False
+
+    def postpone(self) -> None:
+        self.is_declined = self.is_postponed = True
+
+    def used(self) -> list[KeyWrite]:
+        """End the run. Returns the keys that its replies depend on."""
         first = self.first
         assert first is not None
         writes = [first, *[write for write in self._keys.values() if write is not first]]
+        for write in writes:
+            write.value.pages.shown = []  # No reader has seen the trees between two puts.
+        return writes
+
+    def conclude(
+        self, request: PutRequest, delivery: Delivery, reply: bytes | None
+    ) -> tuple[PutResult, list[KeyWrite]]:
+        """End a program that has arrived alone. Returns the result of its put, and the keys that this depends on."""
+        first = self.first
+        assert first is not None
         changed = [name for name, write in self._keys.items() if write.value.dot is not None]
         result = PutResult(EMPTY_CONTEXT, 0, (reply,))
         if changed or delivery.attempt:  # The reply may be the only copy of a popped element, so it must be kept.
@@ -78,18 +110,18 @@ class GroupKeys:
         else:
             fits = len(reply or b"") <= ONE_ROUND_WRITES_BYTES_MAX
         if reply is None or self.is_declined or self.unloaded or not fits:
-            result = PutResult(EMPTY_CONTEXT, 0, (), False)
+            result = NOT_RUN
         elif changed and first.value.record is None:
             # An absent key needs a tombstone to keep the reply, which would abort a WATCH of it. So name another key.
             result = PutResult(EMPTY_CONTEXT, 0, changed[0], False)
-        if not result.done:
-            self.roll_back(0)
-            writes = [first]
+        if result.done:
+            self.keep_program(self.changed())
+        else:
+            self.drop_program()
         if delivery.attempt or (changed and result.done):
             first.value.complete(delivery, request, result)
-        for write in writes:
-            write.value.pages.shown = []  # No reader has seen the trees between two puts.
-        return result, writes
+        writes = self.used()
+        return result, writes if result.done else writes[:1]
 
     def get(self, name: KeyName) -> GetResult | Failure:
         write = self._open(name)
@@ -104,8 +136,9 @@ class GroupKeys:
         self._values_bytes += len(request.value)
         for change in request.changes:
             self._values_bytes += len(change.name) + (len(change.value) if isinstance(change.value, bytes) else 0)
-        is_large = self._values_bytes > ONE_ROUND_WRITES_BYTES_MAX or is_long(request.changes)
-        if write is None or is_large or adopts(request.changes):
+        if self._values_bytes > ONE_ROUND_WRITES_BYTES_MAX:
+            self.postpone()
+        if write is None or self.is_declined or is_long(request.changes) or adopts(request.changes):
             return self._decline()
         value = write.value
         self._undo.append((write, value.record, value.dot))
@@ -139,7 +172,9 @@ class GroupKeys:
         except (StorageError, Overloaded):
             write = None
         self._records_bytes += 0 if write is None else write.size_bytes
-        if write is None or len(self._keys) == ONE_ROUND_KEYS_MAX or self._records_bytes > ONE_ROUND_RECORDS_BYTES_MAX:
+        if len(self._keys) == ONE_ROUND_KEYS_MAX or self._records_bytes > ONE_ROUND_RECORDS_BYTES_MAX:
+            self.postpone()
+        if write is None or self.is_declined:
             self._decline()
             return None
         self._keys[name] = write

@@ -13,10 +13,12 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from quorate.base import limits
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.requests import GetResult, Outcomes, PutResult
 from quorate.net.waits import pause, run
@@ -25,6 +27,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.pages.tree_builder import TreeBuilder
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.transactions.backup_pause import BackupPause
+from quorate.node.consistent.transactions.batch_keys import BatchKeys
 from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS, OwnCommitRecords
 from quorate.node.consistent.transactions.one_round import OneRoundCommits
 from quorate.node.consistent.transactions.speculative_reads import read_speculatively
@@ -46,13 +49,17 @@ from quorate.values.transactions.protocol import (
     RELEASE,
     RESERVE,
     RUN,
+    RUN_BATCH,
+    Batch,
     CommitRequest,
     CommitResult,
+    Group,
     RunProgram,
     primary_of,
     refused_put,
 )
 
+_encode: Final = msgspec.msgpack.Encoder().encode
 _AGAIN: Final = CommitResult(False)
 _RETRY_MS: Final = 50
 _NAMES_PER_MS_MIN: Final = 25
@@ -73,6 +80,7 @@ class Committer:
         self._one_round = OneRoundCommits(node, groups, self.label, self.inquiry)
         self.watches = watches = Watches(node, groups)
         self.watch, self.is_awaited, self.await_waiters = watches.open, watches.is_awaited, watches.await_waiters
+        self._batch_keys = BatchKeys(node, groups)
         self._builder = TreeBuilder(node)
         self._commit_records = OwnCommitRecords(node, backup_pause)
 
@@ -108,9 +116,28 @@ class Committer:
         more_ms = keys * limits.COMMIT_MS_PER_KEY if keys > limits.ATOMIC_COMMAND_KEYS_MAX else 0
         return min(limits.COMMIT_MS_MAX + more_ms, self.completion_records_last_ms())
 
-    def may_run(self, keys: Sequence[KeyName]) -> bool:
+    def group_for(self, keys: Sequence[KeyName]) -> Group:
         # A paused program would hold up even a command on one key, which a backup need not stop.
-        return len(keys) <= limits.ONE_ROUND_KEYS_MAX and not self._backup_pause.holds and self.in_one_group(keys)
+        if len(keys) > limits.ONE_ROUND_KEYS_MAX or self._backup_pause.holds:
+            return ()
+        return self._one_round.group_of([self._live(key) for key in keys])
+
+    def takes_batches(self) -> bool:
+        return self._node.view.level >= LEVEL_0_12
+
+    def label_batch(
+        self, group: Group, slot: int, batch: Batch, uses: Sequence[tuple[KeyName, bool]]
+    ) -> tuple[PutRequest, Callable[[], None]]:
+        traffic = self._node.load.traffic
+        for (bucket, key), writes in uses:
+            traffic.countdown -= 1
+            if traffic.countdown <= 0:
+                traffic.sample(bucket, key, writes)
+        traffic.countdown += 1  # The router counts the put, whose key is of no interest.
+        used = next((key for key, writes in uses if writes), uses[0][0])
+        holder = self._batch_keys.beside(self._live(used), group, slot)
+        request, close = self.label(PutRequest(*holder, step=Step(RUN_BATCH, puts=_encode(batch))))
+        return request, self._backup_pause.counted(close)
 
     def label_program(self, key: KeyName, program: bytes) -> tuple[PutRequest, Callable[[], None]]:
         request, close = self.label(PutRequest(*key, step=Step(RUN, puts=program)))
@@ -123,7 +150,7 @@ class Committer:
         return self._read_speculatively(self._live(key))
 
     def in_one_group(self, keys: Sequence[KeyName]) -> bool:
-        return self._one_round.in_one_group([self._live(key) for key in keys])
+        return bool(self._one_round.group_of([self._live(key) for key in keys]))
 
     def reserve(
         self, key: KeyName, ticket: int, lease_ms: int, may_speculate: bool, reply: Callable[[GetResult | None], None]

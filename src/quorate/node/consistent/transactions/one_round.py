@@ -22,7 +22,7 @@ from quorate.values.elements.changes import IF_UNCHANGED, adopts, is_long
 from quorate.values.intent_types import KeyName, Step
 from quorate.values.registers.completions import is_final
 from quorate.values.requests import PutRequest
-from quorate.values.transactions.protocol import COMMIT_ALL, GUARD, CommitRequest, CommitResult, primary_of
+from quorate.values.transactions.protocol import COMMIT_ALL, GUARD, CommitRequest, CommitResult, Group, primary_of
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _GUARD: Final = Step(GUARD)
@@ -46,14 +46,15 @@ class OneRoundCommits:
         self._refused: set[KeyName] = set()
         """The primaries of commits that a leader has refused to do in one round. Their next attempt uses intents."""
 
-    def in_one_group(self, keys: list[KeyName]) -> bool:
+    def group_of(self, keys: list[KeyName]) -> Group:
+        """The group that has all these keys, or () if there is none."""
         node, found = self._node, set()
         for name, key in keys:
             bucket = node.view.bucket(name)
             if not bucket.serialised or bucket.converting:
-                return False
+                return ()
             found.add(self._groups.voters_of(node.place(bucket, name, key)[1]))
-        return len(found) == 1
+        return found.pop() if len(found) == 1 else ()
 
     def put_for(self, request: CommitRequest) -> PutRequest | None:
         """The put that commits `request` in one round, or None if that needs intents."""
@@ -71,7 +72,7 @@ class OneRoundCommits:
         for write in request.writes:
             if write.changes and (is_long(write.changes) or adopts(write.changes)):
                 return None
-        if not self.in_one_group([(put.bucket, put.key) for put in [primary, *others]]):
+        if not self.group_of([(put.bucket, put.key) for put in [primary, *others]]):
             return None
         puts = _encode(others)
         if len(puts) > min(limits.ONE_ROUND_WRITES_BYTES_MAX, node.ports.options.value_bytes_max):

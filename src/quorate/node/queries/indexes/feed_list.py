@@ -19,7 +19,7 @@ import msgspec
 from xxhash import xxh3_64_intdigest
 
 from quorate.base.errors import StorageError
-from quorate.base.keyspace import prefix_end, split_storage_key
+from quorate.base.keyspace import BATCH_KEY_PREFIX, prefix_end, split_storage_key
 from quorate.base.limits import MIB
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, WriteOperation
@@ -79,6 +79,9 @@ class Feed(Build):
 
     def changes(self, key: bytes, record: Record | None) -> list[WriteOperation]:
         """The writes that bring the rows of `key` up to date with `record` and the current time."""
+        _, bucket, name = split_storage_key(key)
+        if name.startswith(BATCH_KEY_PREFIX):
+            return []
         now_ms, raw = self._ports.clock.wall_ms(), load_whole(self._ports.engine, self.row_of(key))
         old = _Row() if raw is None else _decode_row(raw)
         # Hash the record without its Paxos and transaction state, which can change while the value stays the same.
@@ -86,7 +89,6 @@ class Feed(Build):
         is_due = 0 < old.due_ms <= now_ms
         if content == old.content and not is_due:
             return []
-        _, bucket, name = split_storage_key(key)
         entries = self.entries_prefix(bucket)
         batch: list[WriteOperation] = [(Space.META, self._timer(old.due_ms, key), None)] if old.due_ms else []
         if record is None and old.content == _REMOVED:

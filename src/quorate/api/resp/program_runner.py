@@ -1,0 +1,150 @@
+"""Runs the programs that reach this node as a group's leader (`programs`), with the commands' usual code."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from quorate.api.resp.call import Call, encoded, execute
+from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.listener import RespListener
+from quorate.api.resp.programs import Program, Ran
+from quorate.api.resp.scripting.scripts import MISSING
+from quorate.base import limits
+from quorate.base.errors import CallerError
+from quorate.data import events
+from quorate.data.keys import Key, is_same_version
+from quorate.data.session import Failed, Session
+from quorate.data.transactions.at_leader import LeaderWorkspace, run_program
+from quorate.data.types.queues import Moved, Popped, Take
+from quorate.metadata.users import EVERYTHING, Account
+from quorate.values.transactions.protocol import LeaderKeys
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_program: Final = msgspec.msgpack.Decoder(Program).decode
+
+
+class _LeaderCall(Call):
+    """The session of a program. Its client is on another connection, usually of another node."""
+
+    def __init__(
+        self, connection: RespConnection, workspace: LeaderWorkspace, account: Account, program: Program
+    ) -> None:
+        Session.__init__(self, connection.server.database, account)
+        self.store = self.workspace = workspace
+        self.connection, self.resp3, self.on_pop = connection, connection.resp3, None
+        self.command, self.announces, self.library = program.command or (), program.announces, program.library
+        self.published: list[tuple[bytes, bytes, bool]] = []
+
+    def hold(self, size: int) -> None:
+        """Charge nothing: a program is small, and never waits."""
+
+    def renew_rights(self) -> None:
+        """Keep the rights that came with the program."""
+
+    def note(self, key: Key, effects: Sequence[bytes]) -> None:
+        if self.announces:
+            super().note(key, effects)
+
+    def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
+        self.published.append((channel, message, sharded))
+
+    @property
+    def connected(self) -> bool:
+        return True
+
+    def add_effects(self, ran: Ran) -> None:
+        """Add what the client's node must do once the program has committed."""
+        assert self.workspace is not None
+        for effect in self.workspace.after_commit:
+            effect()
+        ran.pushed, ran.published = list(self.pushed), self.published
+        if self._writes:
+            ran.events = events.named(self._writes)
+
+
+class ProgramRunner:
+    def __init__(self, server: RespListener) -> None:
+        self._server = server
+        self._connection = RespConnection(server, 0, {})
+        """Stands in for the client's connection. It has no socket."""
+        self._connection.set_unordered(True)
+        self._fed: tuple[LeaderKeys | None, set[Key]] = (None, set())
+        """The latest batch, and its keys that have got elements for blocked clients."""
+
+    def run(self, encoded_program: bytes, keys: LeaderKeys) -> bytes | None:
+        """Implements `values.transactions.protocol.RunProgram`."""
+        server, connection, account = self._server, self._connection, EVERYTHING
+        try:
+            program: Program = _decode_program(encoded_program)
+        except msgspec.DecodeError:
+            return None
+        connection.database, connection.resp3 = program.database, program.resp3
+        connection.has_former_names = program.has_former_names
+        if program.user is not None:
+            name, user, connection.address = program.user
+            account = Account(name, user)
+        workspace = LeaderWorkspace(server.store, keys, server.database.random)
+        call = _LeaderCall(connection, workspace, account, program)
+        try:
+            if self._fed[0] is keys and self._overtakes_waiters(program):
+                keys.postpone()
+                return None
+            ran = run_program(workspace, _run(call, program) if program.take is None else _take(call, program.take))
+        except (Failed, CallerError):
+            return None
+        if ran is None or MISSING in ran.replies:
+            return None
+        call.add_effects(ran)
+        if ran.pushed:
+            self._fed = keys, {*ran.pushed, *(self._fed[1] if self._fed[0] is keys else ())}
+        return None if ran.published and not program.may_publish else _encode(ran)
+
+    def _overtakes_waiters(self, program: Program) -> bool:
+        """True if a command would read or take elements that Redis would already have given to blocked clients."""
+        if program.command is None or program.take is not None:
+            return False
+        command, connection = self._server.commands.all[program.command[0].upper()], self._connection
+        if "readonly" not in command.flags and not self._server.may_pop(program.command):
+            return False
+        return not self._fed[1].isdisjoint(map(connection.key, command.keys(program.command)))
+
+
+async def _run(call: Call, program: Program) -> Ran | None:
+    assert call.workspace is not None
+    table, clock = call.connection.server.commands, call.database.clock
+    if not all(is_same_version(call.workspace.reads[key].context, seen) for key, seen in program.watched):
+        return Ran(is_aborted=True)
+    if program.command is not None:
+        command = table.all[program.command[0].upper()]
+        assert command.run is not None, "only data commands are sent"
+        call.taken = None if command.group == "scripting" else []
+        ran = Ran([encoded(await call.outcome(command.run(call, program.command)))])
+        return _with_taken(ran, call.taken[0]) if call.taken else ran
+    ran, size_bytes, ends_ms = Ran(), 0, clock.monotonic_ms() + limits.SCRIPT_COMMANDS_MS_MAX
+    for arguments in program.commands:
+        if clock.monotonic_ms() > ends_ms or size_bytes > limits.ONE_ROUND_WRITES_BYTES_MAX:
+            return None
+        ran.replies.append(await execute(call, table.all[arguments[0].upper()], arguments))
+        size_bytes += len(ran.replies[-1])
+    return ran
+
+
+async def _take(call: Call, take: Take) -> Ran:
+    assert call.workspace is not None
+    taken = await take.run(call)
+    for key in take.keys if call.pushed else ():
+        call.pushed.pop(key, None)  # A rotation writes its own key, and must not await itself.
+    if taken is None:
+        return Ran(seen=[call.workspace.reads[key].context for key in take.keys])
+    return _with_taken(Ran(), taken)
+
+
+def _with_taken(ran: Ran, taken: Popped | Moved) -> Ran:
+    if isinstance(taken, Moved):
+        ran.moved = taken
+    else:
+        ran.popped = taken
+    return ran

@@ -1,0 +1,119 @@
+"""Runs a *batch* at a group's leader: the programs that a node's clients have sent in one iteration of its loop.
+
+A batch is a put of a *batch key*, a tombstone in the same group. So it is forwarded and repeated like any write. Its
+writes and the key's completion record form one entry, so it takes effect once, even after a plan has split the group.
+
+The programs of one connection form a *sequence*. The leader runs a prefix of each sequence, and says why it stopped.
+The sender has at most one batch under way for a connection, so the leader keeps no state to preserve the order.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import CallerError
+from quorate.base.limits import BATCH_PROGRAMS_MAX, BATCH_REPLIES_BYTES_MAX, ONE_ROUND_WRITES_BYTES_MAX
+from quorate.base.ports import Clock
+from quorate.dynamo.requests import Outcome, PutResult
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
+from quorate.node.consistent.groups.key_writes import KeyWrite
+from quorate.node.consistent.groups.programs import NOT_RUN, GroupKeys
+from quorate.values.requests import Delivery, PutRequest
+from quorate.values.transactions.protocol import DECLINED, NEXT_BATCH, OWN_BATCH, Batch, RunProgram
+from quorate.values.versions.contexts import context_of
+
+_BATCH_MS_MAX: Final = 10.0
+"""After this long, the remaining programs are left to the next batch, so that other requests can run."""
+_RENEWAL_MS: Final = 10_000
+"""A batch key's tombstone is written anew at this age. An old one could be collected with replies that are needed."""
+
+_decode: Final = msgspec.msgpack.Decoder(Batch).decode
+
+
+class BatchRun:
+    """One attempt to run a batch. It changes nothing until the caller appends the keys that `conclude` returns."""
+
+    def __init__(self, keys: GroupKeys, run_program: RunProgram, clock: Clock, delivery: Delivery) -> None:
+        self._keys = keys
+        self._run_program = run_program
+        self._clock = clock
+        self._delivery = delivery
+        self._ends_ms = clock.monotonic_ms() + _BATCH_MS_MAX
+        self._outcomes: list[Outcome] = []
+        self._has_run = False
+        self._replies_bytes = 0
+        self.is_held = False
+        """True if the batch has only one sequence, whose first program must wait for another transaction."""
+
+    def run(self, encoded: bytes) -> None:
+        """Raises `CallerError`. Afterwards `keys.cold` lists what the batch should wait for, before it runs again."""
+        try:
+            batch: Batch = _decode(encoded)
+        except msgspec.DecodeError as error:
+            raise CallerError(f"a batch cannot be decoded: {error}") from error
+        if sum([len(programs) + 1 for programs in batch]) > 2 * BATCH_PROGRAMS_MAX:
+            raise CallerError(f"a batch has at most {BATCH_PROGRAMS_MAX} programs")
+        for programs in batch:
+            self._run_sequence(programs, len(batch) == 1)
+
+    def _run_sequence(self, programs: list[bytes], is_alone: bool) -> None:
+        keys = self._keys
+        for place, program in enumerate(programs):
+            reply = self._attempt(program)
+            if reply is not None:
+                self._outcomes.append(reply)
+                continue
+            if keys.cold or keys.is_held:
+                self.is_held = keys.is_held and is_alone and not self._has_run
+                self._outcomes.append(DECLINED if self.is_held else OWN_BATCH)
+            else:
+                self._outcomes.append(NEXT_BATCH if keys.is_postponed and self._has_run else DECLINED)
+            keys.drop_program()
+            if keys.cold and is_alone:
+                self._find_cold_keys(programs[place + 1 :])
+            else:
+                keys.cold = []
+            return
+
+    def _attempt(self, program: bytes) -> bytes | None:
+        """Run a program, and return its reply. If that is None, the caller must drop the program."""
+        keys = self._keys
+        if self._has_run and self._clock.monotonic_ms() > self._ends_ms:
+            keys.postpone()
+            return None
+        reply = self._run_program(program, keys)
+        if reply is None or keys.is_declined:
+            return None
+        changed = keys.changed()
+        # A reply may be the only copy of a popped element, so the batch key must have room for it.
+        is_stored = bool(changed) or keys.has_written or self._delivery.attempt > 0
+        if self._replies_bytes + len(reply) > (BATCH_REPLIES_BYTES_MAX if is_stored else ONE_ROUND_WRITES_BYTES_MAX):
+            keys.postpone()
+            return None
+        keys.keep_program(changed)
+        self._has_run = True
+        self._replies_bytes += len(reply)
+        return reply
+
+    def _find_cold_keys(self, programs: list[bytes]) -> None:
+        """Try the later programs too, so that the disk reads their keys together."""
+        for program in programs:
+            if self._clock.monotonic_ms() > self._ends_ms:
+                return
+            self._run_program(program, self._keys)
+            self._keys.drop_program()
+
+    def conclude(self, request: PutRequest) -> tuple[PutResult, list[KeyWrite]]:
+        """Return the result of the batch's put, and the keys that this depends on."""
+        keys, writes = self._keys, self._keys.used()
+        result, holder = PutResult(EMPTY_CONTEXT, 0, tuple(self._outcomes)), writes[0].value
+        if keys.unloaded:
+            result, writes = NOT_RUN, writes[:1]
+        if self._delivery.attempt or (keys.has_written and result.done):
+            if keys.wall_ms() - (context_of(holder.record).time >> LOGICAL_BITS) > _RENEWAL_MS:
+                holder.advance()
+            holder.complete(self._delivery, request, result)
+        return result, writes

@@ -1,0 +1,46 @@
+"""Names the keys that hold the replies to this node's batches (`node.consistent.groups.batches`).
+
+A batch key must be in the batch's group, so that one entry has both the writes and their completion record. Each
+unanswered batch has its own, so a batch that waits holds up no other, and a key keeps the replies of only one.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.base.keyspace import BATCH_KEY_PREFIX
+from quorate.base.limits import SLOTS
+from quorate.node.common.context import NodeContext
+from quorate.node.consistent.groups.service import Groups
+from quorate.values.intent_types import KeyName
+from quorate.values.transactions.protocol import Group
+
+_KNOWN_MAX: Final = 16_384
+
+
+class BatchKeys:
+    def __init__(self, node: NodeContext, groups: Groups) -> None:
+        self._node = node
+        self._groups = groups
+        self._version = 0
+        self._known: dict[tuple[bytes, Group, int], bytes] = {}
+
+    def beside(self, used: KeyName, group: Group, slot: int) -> KeyName:
+        """Return a batch key in the bucket of `used`, a key of `group`."""
+        bucket, version = used[0], self._node.view.version
+        if version != self._version or len(self._known) >= _KNOWN_MAX:
+            self._version, self._known = version, {}
+        name = self._known.get((bucket, group, slot))
+        if name is None:
+            name = self._known[bucket, group, slot] = self._search(bucket, group, slot)
+        return bucket, name
+
+    def _search(self, bucket: bytes, group: Group, slot: int) -> bytes:
+        """Try about as many names as the bucket has groups. If a new ring has no such group, the leader declines."""
+        node = self._node
+        view = node.view.bucket(bucket)
+        for number in range(min(SLOTS, 16 * len(view.placements))):
+            name = b"%b%d %d %d" % (BATCH_KEY_PREFIX, node.ports.number, slot, number)
+            if self._groups.voters_of(node.place(view, bucket, name)[1]) == group:
+                break
+        return name

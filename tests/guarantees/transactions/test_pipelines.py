@@ -1,0 +1,201 @@
+"""With `as_redis`, the commands of a connection take effect once, in the order sent, whatever becomes of the leader."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+import pytest
+from hiredis import ReplyError
+
+from quorate.base.limits import BATCH_REPLIES_BYTES_MAX
+from quorate.values.requests import ForwardPut
+from tests.unit.api.resp.outages import Outage
+from tests.unit.membership_cluster import JOIN
+from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
+
+
+def redis_cluster(size=3, **more):
+    cluster = GroupCluster(size, **more)
+    assert cluster.client(1).call("CONFIG", "SET", "as_redis", "yes") == b"OK"
+    cluster.world.run(3_000)
+    assert cluster.client(1).call("MSET", "b:x", 0, "c:y", 0) == b"OK"
+    cluster.world.run(120)
+    cluster.sent.clear()
+    return cluster
+
+
+def counting(count, keys=("b:x", "c:y", "b:z")):
+    """Increments of `keys` in turn. In order, no key is ever ahead of an earlier one."""
+    return [("INCR", key) for _ in range(count) for key in keys]
+
+
+def counts(count, keys=3):
+    return [number for number in range(1, count + 1) for _ in range(keys)]
+
+
+def watch_order(cluster, client, node, keys=("b:x", "c:y", "b:z")):
+    """Until the client has its replies, check from another node that its increments of `keys` take turns."""
+    reader = cluster.client(node)
+    while not client.has_reply():
+        found = reader.multi([("GET", key) for key in keys])
+        if not isinstance(found, ReplyError):
+            values = [int(value or 0) for value in found]
+            assert all(first >= second for first, second in pairwise(values)) and values[0] <= values[-1] + 1, values
+
+
+def test_a_pipeline_travels_to_the_leader_in_one_message():
+    cluster = redis_cluster()
+    job = [("HSET", "b:job", "state", "new"), ("EXPIRE", "b:job", 60), ("RPUSH", "c:jobs", "job"), ("GET", "b:x")]
+    assert cluster.client(2).pipeline(*job, ("LPOP", "c:jobs")) == [1, 1, 1, b"0", b"job"]
+    assert cluster.count(ForwardPut) == 1
+
+
+def test_the_pushes_of_many_clients_share_one_message():
+    cluster = redis_cluster()
+    clients = [cluster.client(2) for _ in range(20)]
+    for client in clients:
+        client.send(["RPUSH", "b:jobs", "job"])
+    assert [client.reply() for client in clients] == list(range(1, 21))
+    assert cluster.count(ForwardPut) == 1
+
+
+def test_a_read_sees_what_an_earlier_script_wrote_to_an_undeclared_key():
+    script = ("EVAL", "return redis.call('INCR', ARGV[1])", 1, "b:x", "c:made")
+    assert redis_cluster().client(2).pipeline(*[script, ("GET", "c:made")] * 2) == [1, b"1", 2, b"2"]
+
+
+@pytest.mark.parametrize(
+    "between",
+    [
+        ("PUBLISH", "news", 1),
+        ("SET", "b:large", bytes(2 * BATCH_REPLIES_BYTES_MAX), "GET"),
+        ("EVAL", "return redis.call('DBSIZE')", 1, "b:x"),
+        ("INCR", "b:" + "k" * 100_000),
+        ("LPOP", "b:x"),
+        ("LPOP", "b:none", 0),
+        ("BLPOP", "b:none", 0.001),
+        ("GETDEL", "b:none"),
+        ("KV.GET", "b:x"),
+        ("SET", "always:k", 1),
+        ("SELECT", 0),
+    ],
+    ids=lambda words: words[0],
+)
+def test_a_command_that_the_leader_does_not_run_keeps_its_place(between):
+    cluster = redis_cluster()
+    cluster.client(1).call("KV.BUCKET", "always", "conflicts=lww")
+    client = cluster.client(2)
+    client.send(*[command for increment in counting(3) for command in (increment, between)])
+    watch_order(cluster, client, 3)
+    assert client.replies()[::2] == counts(3)
+
+
+def test_a_function_is_loaded_before_the_next_command_calls_it():
+    library = "#!lua name=lib\nredis.register_function('up', function(keys) return redis.call('INCR', keys[1]) end)"
+    cluster, call = redis_cluster(), ("FCALL", "up", 1, "b:x")
+    assert cluster.client(2).pipeline(("FUNCTION", "LOAD", library), call, ("GET", "b:x")) == [b"lib", 1, b"1"]
+    cluster.world.run(2_000)
+    declined = cluster.counter("transactions_declined")
+    assert cluster.client(2).call(*call) == 2 and cluster.counter("transactions_declined") == declined
+    cluster.client(3).call("FUNCTION", "LOAD", "REPLACE", library.replace("INCR", "DECR"))
+    assert cluster.client(2).call(*call) == 1
+
+
+def a_repeated_batch_takes_effect_once(fault="lost reply", after_ms=0):
+    cluster = redis_cluster()
+    client = cluster.client(2)
+    client.send(*counting(100))
+    if fault == "lost reply":
+        cluster.drops = lambda sender, target, message: (sender, target) == (1, 2)
+        cluster.world.run(60)
+    cluster.world.run(after_ms)
+    cluster.nodes[3].groups.groups[GROUP].take_over() if fault == "takeover" else cluster.kill(1)
+    watch_order(cluster, client, 3)
+    assert client.replies() == counts(100)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("after_ms", range(6))
+@pytest.mark.parametrize("fault", ["kill", "takeover", "lost reply"])
+def test_a_pipeline_keeps_its_order_while_the_leader_changes(fault, after_ms):
+    a_repeated_batch_takes_effect_once(fault, after_ms)
+
+
+@pytest.mark.extended
+def test_a_pipeline_keeps_its_order_while_a_join_splits_its_group():
+    cluster, keys = redis_cluster(), [f"b:{number}" for number in range(6)]
+    cluster.wait_to_join(4)
+    cluster.begin(1, JOIN)
+    client, done = cluster.client(2), 0
+    while done < 3 or any(cluster.stage(number) is not None for number in cluster.running()):
+        client.send(*counting(1, keys))
+        watch_order(cluster, client, 3, keys)
+        done += 1
+        assert client.replies() == [done] * len(keys)
+    assert len({cluster.nodes[1].transactions().group_for([(b"b", key[2:].encode())]) for key in keys}) > 1
+
+
+def test_no_command_passes_one_whose_outcome_is_unknown():
+    cluster = redis_cluster()
+    client, outage = cluster.client(1), Outage(cluster, done=False)
+    client.send(("INCR", "b:x"), ("PUBLISH", "news", 1), ("INCR", "c:y"), ("MULTI",), *counting(1), ("EXEC",))
+    replies = client.replies()
+    assert [str(reply).split()[0] for reply in (*replies[:3], replies[-1])] == ["UNKNOWN", *["UNAVAILABLE"] * 3]
+    outage.end()
+    assert client.pipeline(("INCR", "c:y"), ("GET", "b:x")) == [1, b"0"]
+
+
+def test_replies_that_exceed_one_batch_arrive_whole():
+    cluster = redis_cluster()
+    client, jobs = cluster.client(2), [b"%d" % number * (BATCH_REPLIES_BYTES_MAX // 5) for number in range(8)]
+    client.pipeline(*[("RPUSH", "b:jobs", job) for job in jobs])
+    assert client.pipeline(*[("LPOP", "b:jobs")] * 9) == [*jobs, None]
+
+
+def test_pipelined_pops_of_a_client_that_has_left_are_requeued_in_order():
+    cluster = redis_cluster()
+    client = cluster.client(2)
+    client.call("RPUSH", "b:jobs", "a", "b", "c", "d")
+    client.send(("LPOP", "b:jobs"), ("LMOVE", "b:jobs", "b:work", "LEFT", "LEFT"), ("LMPOP", 1, "b:jobs", "LEFT"))
+    cluster.world.run(1)
+    client.hang_up()
+    cluster.world.run(1_000)
+    assert cluster.client(3).multi([("LRANGE", "b:jobs", 0, -1), ("LLEN", "b:work")]) == [[b"a", b"b", b"c", b"d"], 0]
+
+
+def test_a_blocked_client_gets_an_element_before_its_producer_pops():
+    cluster = redis_cluster()
+    worker = cluster.client(3)
+    worker.send(["BLPOP", "b:jobs", 0])
+    cluster.world.run(10)
+    assert cluster.client(2).pipeline(("RPUSH", "b:jobs", "job"), ("LPOP", "b:jobs")) == [1, None]
+    assert worker.reply() == [b"b:jobs", b"job"]
+
+
+def test_events_and_messages_return_from_the_leader_once_and_in_order():
+    cluster = redis_cluster()
+    cluster.client(1).call("CONFIG", "SET", "notify-keyspace-events", "EA")
+    listener, client = cluster.client(3), cluster.client(2)
+    listener.call("PSUBSCRIBE", "*")
+    script = ("EVAL", "redis.call('DEL', KEYS[1]) return redis.call('PUBLISH', 'news', 'hello')", 1, "b:x")
+    client.call("SCRIPT", "LOAD", script[1])
+    cluster.drops = lambda sender, target, message: (sender, target) == (1, 2)
+    client.send(("RPUSH", "b:jobs", 1), ("LPOP", "b:jobs"), script)
+    cluster.world.run(60)
+    cluster.kill(1)
+    assert client.replies() == [1, b"1", 1]
+    heard = [(channel.split(b":")[-1], message) for _, _, channel, message in listener.pushed()]
+    heard.remove((b"news", b"hello"))
+    assert heard == [(b"rpush", b"b:jobs"), (b"lpop", b"b:jobs"), (b"del", b"b:jobs"), (b"del", b"b:x")]
+    assert not cluster.counter("transactions_declined")
+
+
+def test_batch_keys_appear_in_no_listing_or_feed():
+    cluster = redis_cluster()
+    client = cluster.client(2)
+    client.call("KV.FEED", "ON", "d")
+    cluster.world.run(1_000)
+    assert client.pipeline(("RPUSH", "d:jobs", 1), ("INCR", "d:count")) == [1, 1]
+    assert sorted(client.call("KEYS", "d:*")) == [b"d:count", b"d:jobs"] and client.call("DBSIZE") == 4
+    feed = client.call("KV.CHANGES", "d")[1]
+    assert sorted(key for key, *_ in feed) == [b"count", b"jobs"]
