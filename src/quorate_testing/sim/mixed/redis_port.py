@@ -99,8 +99,9 @@ class Connection(asyncio.Transport):
 class RedisPorts:
     """One server for each life of each node."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, as_redis: bool = False) -> None:
         self._cluster = cluster
+        self._as_redis = as_redis
         self._servers: dict[int, tuple[RespServer, list[Connection]]] = {}
         cluster.on_death = self._on_death
 
@@ -110,6 +111,7 @@ class RedisPorts:
         assert machine.node is not None and machine.process is not None
         if number not in self._servers:
             server = RespServer(machine.node, machine.clock, machine.process)
+            server.configured_as_redis = self._as_redis
             server.database.random = self._cluster.streams.stream("commands", number, machine.incarnations).random
             self._servers[number] = server, []
         server, connections = self._servers[number]

@@ -84,6 +84,10 @@ class Table:
         (reply,) = yield [words]
         return self._answer("command", [words], reply)
 
+    def pipeline(self, commands: Sequence[Words]) -> Dialogue[list[Answer]]:
+        replies = yield commands
+        return [self._answer("pipelined", [words], reply) for words, reply in zip(commands, replies, strict=True)]
+
     def multi(self, commands: Sequence[Words]) -> Dialogue[Answer]:
         """`FAILED` also if a watched key has changed."""
         *_, reply = yield [("MULTI",), *commands, ("EXEC",)]

@@ -6,11 +6,12 @@ from typing import Final
 
 APPENDS: Final = "appends"
 BANK: Final = "bank"
-"""If neither game is named, the seed chooses among all games."""
+PIPELINES: Final = "pipelines"
+"""If no game is named, the seed chooses among all games."""
 BACKUP: Final = "backup"
 CONVERSION: Final = "conversion"
 FORCE: Final = "force"
 CONTENTION: Final = "contention"
 """Clients hardly pause, and coordinators are struck several times a second. No seed chooses this by itself."""
 
-FEATURES: Final = (APPENDS, BANK, BACKUP, CONVERSION, FORCE, CONTENTION)
+FEATURES: Final = (APPENDS, BANK, PIPELINES, BACKUP, CONVERSION, FORCE, CONTENTION)

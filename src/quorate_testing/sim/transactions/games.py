@@ -6,8 +6,9 @@ from quorate_testing.sim.random_streams import SeededRng
 from quorate_testing.sim.transactions.appends import Appends
 from quorate_testing.sim.transactions.bank import Bank
 from quorate_testing.sim.transactions.dialogue import Game, Table
-from quorate_testing.sim.transactions.features import APPENDS, BANK
+from quorate_testing.sim.transactions.features import APPENDS, BANK, PIPELINES
 from quorate_testing.sim.transactions.invariants import Leases, Tokens, Triplets
+from quorate_testing.sim.transactions.pipelines import Pipelines
 
 
 def all_games(table: Table) -> list[Game]:
@@ -26,9 +27,12 @@ def choose_games(table: Table, rng: SeededRng, features: tuple[str, ...]) -> lis
     named: list[Game] = [Appends(table, keys_at_once=4, turns_per_key=30)] if APPENDS in features else []
     if BANK in features:
         named.append(Bank(table, accounts=4))
+    if PIPELINES in features:
+        named.append(Pipelines(table))
     if named:
         return named
     appends = Appends(table, keys_at_once=2 + rng.below(5), turns_per_key=rng.choice((3, 10, 30)))
     bank = Bank(table, accounts=2 + rng.below(4))
     others = _invariants(table)
-    return [*[appends] * rng.choice((1, 3, 6)), *[bank] * rng.choice((1, 2)), *rng.sample(others, rng.below(3))]
+    games: list[Game] = [*[appends] * rng.choice((1, 3, 6)), *[bank] * rng.choice((1, 2))]
+    return [*games, *rng.sample(others, rng.below(3)), *[Pipelines(table)] * rng.choice((0, 3))]

@@ -14,6 +14,7 @@ from quorate_testing.sim.transactions.bursts import Bursts
 from quorate_testing.sim.transactions.dialogue import LOST, YEAR_S, Dialogue, Table, Words, in_buckets
 from quorate_testing.sim.transactions.features import CONTENTION
 from quorate_testing.sim.transactions.games import choose_games
+from quorate_testing.sim.transactions.pipelines import Pipelines
 
 T = TypeVar("T")
 
@@ -22,10 +23,10 @@ class Load(Bursts):
     def __init__(
         self, cluster: Cluster, streams: Streams, trace: Trace, clients: int, features: tuple[str, ...]
     ) -> None:
-        self._ports = RedisPorts(cluster)
         rng, table = streams.stream("transactions"), Table(lambda: cluster.loop.now_us)
         self._turns = choose_games(table, rng, features)
         self.games = list(dict.fromkeys(self._turns))
+        self._ports = RedisPorts(cluster, as_redis=any(isinstance(game, Pipelines) for game in self.games))
         super().__init__(cluster, streams, trace, clients, table, rng, CONTENTION in features)
         self._dialogues = 0
         self._names: dict[tuple[bytes, bytes], None] = {}

@@ -1,0 +1,87 @@
+"""Clients of a cluster with `as_redis`, which pipeline their commands. Each must take effect once, and in its order.
+
+A writer increments the new keys of a *chain* in one pipeline, and readers read them backwards in another. A reader that
+finds a key written must find the earlier keys written too, unless their increments never take effect.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Outcome
+from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.transactions.dialogue import Dialogue, Table, Words, spread
+
+CHECK: Final = "pipeline"
+LENGTH: Final = 4
+READ_TIMES: Final = 4
+INCREMENT: Final = "return redis.call('INCR', KEYS[1])"
+DECLINED_INCREMENT: Final = "redis.call('RANDOMKEY') " + INCREMENT
+"""A leader cannot list keys, so this runs on the client's node."""
+
+
+@dataclass
+class Chain:
+    keys: list[str]
+    began_us: int
+    ended_us: int = 0
+    outcomes: list[Outcome] = field(default_factory=lambda: [UNKNOWN] * LENGTH)
+    overtaken: set[str] = field(default_factory=set)
+    """The keys that a reader has found absent after it had found a later one."""
+
+
+class Pipelines:
+    def __init__(self, table: Table) -> None:
+        self._table = table
+        self._chains: list[Chain] = []
+        self.keys = spread("chain0-", LENGTH)
+
+    def opening(self) -> Dialogue[bool]:
+        return (yield from self._table.multi([("SET", self.keys[0], "0"), ("DEL", self.keys[0])])).ok
+
+    def turn(self, rng: SeededRng) -> Dialogue[object]:
+        if self._chains and rng.chance(0.6):
+            return self._read(self._chains[-1])
+        chain = Chain(spread(f"chain{len(self._chains)}-", LENGTH), self._table.now_us())
+        self._chains.append(chain)
+        self.keys = chain.keys
+        return self._write(chain, rng)
+
+    def _write(self, chain: Chain, rng: SeededRng) -> Dialogue[None]:
+        def increment(key: str) -> Words:
+            if rng.chance(0.75):
+                return "INCR", key
+            return "EVAL", DECLINED_INCREMENT if rng.chance(0.2) else INCREMENT, "1", key
+
+        answers = yield from self._table.pipeline([increment(key) for key in chain.keys])
+        chain.outcomes, chain.ended_us = [answer.outcome for answer in answers], self._table.now_us()
+        if any(answer.ok and answer.value != 1 for answer in answers):
+            self._table.violated(CHECK, f"the first increments of {chain.keys} returned {answers}")
+
+    def _read(self, chain: Chain) -> Dialogue[None]:
+        backwards = chain.keys[::-1]
+        for _ in range(READ_TIMES):
+            answers = yield from self._table.pipeline([("GET", key) for key in backwards])
+            has_found = False
+            for key, answer in zip(backwards, answers, strict=True):
+                has_found = has_found or answer.value is not None
+                if has_found and answer.ok and answer.value is None:
+                    chain.overtaken.add(key)
+
+    def audit(self, table: Table) -> Dialogue[bool]:
+        for chain in self._chains:
+            answer = yield from table.command("MGET", *chain.keys)
+            if not answer.ok:
+                return False
+            # A backup may lack later writes, and a blackout may take acknowledged writes of single keys.
+            is_late = table.backup_began_us is not None and chain.ended_us >= table.backup_began_us
+            must_stay = not is_late and chain.began_us > table.blackout_us
+            for key, outcome, value in zip(chain.keys, chain.outcomes, answer.value, strict=True):
+                if value is None and outcome == OK and must_stay:
+                    table.violated(CHECK, f"the acknowledged increment of {key} is lost")
+                elif value is not None and (value != "1" or outcome == FAILED):
+                    table.violated(CHECK, f"{key} is {value} after one increment, whose outcome was '{outcome}'")
+                elif value is not None and key in chain.overtaken:
+                    table.violated(CHECK, f"the increment of {key} took effect after a later one of its pipeline")
+        return True
