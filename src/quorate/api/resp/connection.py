@@ -35,6 +35,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import split_name
 from quorate.base.ports import Cancellable
 from quorate.data.keys import Key
+from quorate.data.transactions.outbox import Outbox
 from quorate.dynamo.versions.record import Context
 from quorate.interface.reports.command_log import Usage
 from quorate.interface.store import Store
@@ -65,9 +66,9 @@ class Blocked(Protocol):
 class RespConnection(Client):
     """The `asyncio.Protocol` of one client. It does not inherit from that class, because a compiled class cannot."""
 
-    def __init__(self, server: RespListener, number: int, commands: dict[bytes, Command]) -> None:
-        super().__init__(number)
-        self.server = server
+    def __init__(self, server: RespListener, outbox: Outbox, number: int, commands: dict[bytes, Command]) -> None:
+        super().__init__(outbox)
+        self.server, self.number, self.stranger = server, number, True
         self.store: Store = cast(Store, RetryingStore(self, server))
         self.commands = commands
         """The commands that the client may run in its current state, such as before AUTH or after SUBSCRIBE."""
@@ -743,6 +744,7 @@ class RespConnection(Client):
         if pending.body is None:
             pending.ticket = ticket
         else:
+            ticket.kind = CHANGES  # A command that is refused immediately has not joined the sequence.
             self.finish(ticket, pending.body)
 
     def _hold_back(self, ticket: Ticket, command: Command, arguments: list[bytes]) -> None:

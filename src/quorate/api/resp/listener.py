@@ -34,7 +34,6 @@ from quorate.base.measures import Measures
 from quorate.base.ports import Clock, Scheduler
 from quorate.base.tasks import Tasks
 from quorate.data.database import Database
-from quorate.data.transactions.outbox import Outbox
 from quorate.interface.backups.backups import Backups
 from quorate.interface.notifications.messages import Changed
 from quorate.interface.notifications.protocol import SUBSCRIBES, TRACKS
@@ -52,11 +51,10 @@ _STALL_MS: Final = 150.0
 class Client(Pipeline):
     """A connection as the listener sees it. `RespConnection` implements and documents the methods."""
 
-    def __init__(self, number: int) -> None:
-        super().__init__()
-        self.number = number  # The id that CLIENT ID shows.
-        self.stranger = True
-        """True until the client has run a command while authenticated. Strangers are evicted first."""
+    number: int
+    """The id that CLIENT ID shows."""
+    stranger: bool
+    """True until the client has run a command while authenticated. Strangers are evicted first."""
 
     @property
     def transport(self) -> asyncio.Transport | None:
@@ -149,7 +147,6 @@ class RespListener:
 
     def attach(self) -> None:
         """Begin to receive what other nodes publish and announce."""
-        self.outbox = Outbox(self.database)
         self.tracking = Tracking(self.store, self.scheduler, cast(Any, self.connections))
         self.topology = Topology(self.store)
         self.sentinel = Sentinel(self.store, self.topology, self.subscriptions, self.tasks, self._disconnect_clients)

@@ -24,7 +24,7 @@ from quorate.api.resp.parser import held_bytes_of
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.data.transactions.outbox import Sequence
+from quorate.data.transactions.outbox import Outbox, Sequence
 from quorate.interface.reports.command_log import Usage
 from quorate.interface.store import Admin
 from quorate.metadata.users import NOTHING
@@ -298,11 +298,11 @@ class PendingReply:
 class Pipeline:
     """The unanswered commands of one connection. `RespConnection` implements the methods that need its socket."""
 
-    def __init__(self) -> None:
+    def __init__(self, outbox: Outbox) -> None:
         self.pending: deque[PendingReply] = deque()  # The replies that have not been written yet, oldest first.
         self.key_order = KeyOrder()
         self.is_ordered = False  # True if all keys share one lane.
-        self.sequence = Sequence()
+        self.sequence = Sequence(outbox)
         self.runs_alone = False  # True while later commands must wait, during a login or a command on all keys.
         self.in_flight = 0  # How many requests to the store the running commands may have in flight.
         self.in_flight_max = limits.PIPELINE_REQUESTS_MAX  # Reduced for a while after the node was overloaded.
@@ -325,6 +325,8 @@ class Pipeline:
             replaced = replaced.replaced
         if self.is_ordered and body.startswith(_UNKNOWN):  # That write could still take effect after later ones.
             self.sequence.refusal = _BEHIND_UNKNOWN
+        if ticket.kind == IN_SEQUENCE:
+            self.sequence.on_answered()
         self.key_order.leave(ticket)
         if ticket.runs_alone:
             self.runs_alone = False

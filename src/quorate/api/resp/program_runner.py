@@ -9,9 +9,9 @@ import msgspec
 
 from quorate.api.resp.call import Call, encoded, execute
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.listener import RespListener
 from quorate.api.resp.programs import Program, Ran
 from quorate.api.resp.scripting.scripts import MISSING
+from quorate.api.resp.single_requests import GET, PUT, run_request
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.data import events
@@ -66,10 +66,9 @@ class _LeaderCall(Call):
 
 
 class ProgramRunner:
-    def __init__(self, server: RespListener) -> None:
-        self._server = server
-        self._connection = RespConnection(server, 0, {})
-        """Stands in for the client's connection. It has no socket."""
+    def __init__(self, connection: RespConnection) -> None:
+        """`connection` has no socket, and stands in for those of the clients."""
+        self._server, self._connection = connection.server, connection
         self._connection.set_unordered(True)
         self._fed: tuple[LeaderKeys | None, set[Key]] = (None, set())
         """The latest batch, and its keys that have got elements for blocked clients."""
@@ -78,6 +77,8 @@ class ProgramRunner:
         """Implements `values.transactions.protocol.RunProgram`."""
         server, connection, account = self._server, self._connection, EVERYTHING
         try:
+            if encoded_program[:1] in (GET, PUT):
+                return run_request(encoded_program, keys)
             program: Program = _decode_program(encoded_program)
         except msgspec.DecodeError:
             return None
@@ -115,7 +116,9 @@ class ProgramRunner:
 async def _run(call: Call, program: Program) -> Ran | None:
     assert call.workspace is not None
     table, clock = call.connection.server.commands, call.database.clock
-    if not all(is_same_version(call.workspace.reads[key].context, seen) for key, seen in program.watched):
+    if program.watched and not all(
+        is_same_version(call.workspace.reads[key].context, seen) for key, seen in program.watched
+    ):
         return Ran(is_aborted=True)
     if program.command is not None:
         command = table.all[program.command[0].upper()]

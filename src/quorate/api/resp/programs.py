@@ -31,6 +31,7 @@ from quorate.metadata.users import User
 from quorate.values.transactions.protocol import Group
 
 _ARGUMENTS_MAX: Final = 1_024
+_SCRIPTS: Final = (b"eval", b"fcal")
 _RESOLVE_MS: Final = 2 * limits.REQUEST_TIMEOUT_DEFAULT_MS
 """How long after its start a single command asks for an unknown outcome."""
 
@@ -142,7 +143,7 @@ def group_for(call: Call, keys: Sequence[Key]) -> Group:
 async def _send_alone(call: Call, keys: Sequence[Key], only_reads: bool, program: Program) -> Ran:
     if not (group := group_for(call, keys)):
         raise Declined
-    ran = await _send(call, outbox.Sequence(), keys, only_reads, program, group)
+    ran = await _send(call, outbox.Sequence(call.connection.sequence.outbox), keys, only_reads, program, group)
     call.database.store.count("transaction_aborts" if ran.is_aborted else "transaction_commits")
     return ran
 
@@ -154,15 +155,20 @@ async def _send(
     server, has_script = connection.server, _has_script(program)
     program.database, program.resp3 = connection.database, call.resp3
     program.user = None if account.everything else (account.name, account.user, connection.address)
-    program.may_publish = has_script and server.as_redis and server.store.transactions().takes_batches()
+    program.may_publish = has_script and connection.is_ordered
     program.announces, program.has_former_names = server.announces, connection.has_former_names
     if has_script and connection.tracker is not None:  # Only this node can track the keys that a script reads.
         keys = group = ()
     if call.on_pop is not None:
         call.keeps_resolving = partial(_keeps_resolving, call, program, call.keeps_resolving)
     kind = READS if only_reads else COMMITS if has_script or len(keys) > 1 else WRITES
-    submission = Submission(call, keys, _encode(program), kind, group)
-    result: outbox.Result = await steps.Wait(partial(server.outbox.submit, sequence, submission))
+
+    def submit(resume: outbox.Resume) -> None:
+        submission = Submission(call, list(keys), _encode(program), kind, resume)
+        submission.group = group
+        sequence.submit(submission)
+
+    result = await steps.Wait(submit)
     if result is None:
         raise Declined
     if isinstance(result, Failure):
@@ -177,8 +183,9 @@ async def _send(
 
 
 def _has_script(program: Program) -> bool:
-    commands = program.commands if program.command is None else [program.command]
-    return any(arguments[0][:4].lower() in (b"eval", b"fcal") for arguments in commands)
+    if program.command is not None:
+        return program.command[0][:4].lower() in _SCRIPTS
+    return any(arguments[0][:4].lower() in _SCRIPTS for arguments in program.commands)
 
 
 def _publish(call: Call, ran: Ran, unannounced: Sequence[Key]) -> None:

@@ -8,47 +8,39 @@ declines runs here in its turn. Any other command runs alone.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 
 from quorate.api.resp import pops, programs
-from quorate.api.resp.call import Call
-from quorate.api.resp.command import BLOCKING, Command
-from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.call import Call, DataCommand, handler_of
+from quorate.api.resp.command import Command, Handler
 from quorate.api.resp.programs import Declined
 from quorate.api.resp.scripting.sandbox import digest_of
 from quorate.base.errors import CallerError
-from quorate.base.failure import Failure
-from quorate.base.limits import ONE_ROUND_KEYS_MAX
+from quorate.base.limits import ISOLATED_MS_MAX, ONE_ROUND_KEYS_MAX
 from quorate.data.keys import Key
 
 
-def in_sequence(command: Command) -> Command | None:
-    """Return the form of `command` that joins its connection's sequence, or None if it must run alone."""
-    run = command.run
-    if run is None or not command.first_key or BLOCKING in command.flags:
-        return None
+def handler_in_sequence(command: Command) -> Handler:
+    """Return the handler with which a data command joins its connection's sequence."""
+    run: DataCommand | None = command.run
+    assert run is not None
     only_reads = "write" not in command.flags
     is_pop = "pop" in command.name or command.name == "lmove"
 
     async def run_in_turn(call: Call, arguments: list[bytes]) -> bytes:
         keys = _keys_to_send(call, command, arguments)
-        with suppress(Declined):
+        try:
             if is_pop:
                 return await pops.pop_in_sequence(call, keys, arguments)
-            with pops.resolving(call.fork()) as sending:
-                return (await programs.run_in_sequence(sending, keys, arguments, only_reads)).replies[0]
+            if command.group == "scripting":
+                with pops.resolving(call.fork()) as sending:
+                    return (await programs.run_in_sequence(sending, keys, arguments, only_reads)).replies[0]
+            call.resolve_ms = ISOLATED_MS_MAX
+            return (await programs.run_in_sequence(call, keys, arguments, only_reads)).replies[0]
+        except Declined:
+            call.resolve_ms = 0
         return await run(call, arguments)
 
-    def handler(connection: RespConnection, arguments: list[bytes]) -> None:
-        def reply(result: bytes | Failure) -> None:
-            call.reply(result)
-            connection.server.outbox.on_ended(connection.sequence)
-
-        call = Call(connection)
-        call.command = arguments
-        call.run(run_in_turn(call, arguments), reply)
-
-    return command.handled_by(handler)
+    return handler_of(run_in_turn)
 
 
 def _keys_to_send(call: Call, command: Command, arguments: list[bytes]) -> Sequence[Key]:

@@ -17,6 +17,7 @@ from quorate.api.resp.rights import ARGUMENT_BYTES_SHOWN, NEEDS
 from quorate.api.resp.tracking import IDS_PER_NODE
 from quorate.base.errors import CallerError
 from quorate.data.rights import Need
+from quorate.data.transactions.outbox import Outbox
 
 ARGUMENTS_SHOWN: Final = 8
 
@@ -82,7 +83,8 @@ class RespServer(RespListener):
 
     def attach(self) -> None:
         super().attach()
-        self.store.transactions().serve_programs(ProgramRunner(self).run)
+        self._outbox = Outbox(self.database)
+        self.store.transactions().serve_programs(ProgramRunner(RespConnection(self, self._outbox, 0, {})).run)
 
     def command_table(self) -> CommandTable:
         return _COMMANDS
@@ -101,4 +103,4 @@ class RespServer(RespListener):
         """Create the protocol object of a new connection. This is the factory for `loop.create_server`."""
         self.connections_made += 1
         first_id = max(0, self.store.self_number() - 1) * IDS_PER_NODE
-        return RespConnection(self, first_id + self.connections_made, self.commands.before_login)
+        return RespConnection(self, self._outbox, first_id + self.connections_made, self.commands.before_login)

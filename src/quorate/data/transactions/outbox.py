@@ -11,13 +11,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from collections.abc import Sequence as Items
 from functools import partial
 from heapq import heappop, heappush
 from typing import Any, Final, cast
 
 from quorate.base import limits, steps
 from quorate.base.failure import Failure
+from quorate.base.ports import Clock
 from quorate.data.database import Database
 from quorate.data.keys import Key
 from quorate.data.session import Session
@@ -36,36 +36,73 @@ LEFT: Final = Failure("unavailable", "not done: the client has closed its side o
 
 Result = bytes | Failure | None
 """A program's result, or None if no leader has run it or ever will. The caller must then run it on this node."""
+Resume = Callable[[Result], None]
 
 
 class Submission:
     """A program that waits for its result. If it has no `keys`, it only waits for its turn, and is then declined."""
 
-    __slots__ = ("group", "keys", "kind", "program", "resume", "session", "since_ms")
-
-    def __init__(self, session: Session, keys: Items[Key], program: bytes, kind: int, group: Group = ()) -> None:
-        """`group` is that of the keys, if the caller has just looked it up."""
-        self.group = group
+    def __init__(self, session: Session | None, keys: list[Key], program: bytes, kind: int, resume: Resume) -> None:
+        """An unknown outcome is resolved for as long as `session` wants, or without one for `ISOLATED_MS_MAX`."""
         self.session = session
         self.keys = keys
         self.program = program
         self.kind = kind
-        self.since_ms = session.database.clock.monotonic_ms()
-        self.resume: Callable[[Result], None]
+        self.resume: Resume | None = resume
+        """None once it has been called."""
+        self.group: Group = ()
+        """The group of the keys, if the caller has just looked it up."""
+
+    def keeps_resolving(self, age_ms: float) -> bool:
+        session = self.session
+        if self.resume is None or session is None:
+            return self.resume is not None and age_ms < limits.ISOLATED_MS_MAX
+        return age_ms < session.resolve_ms or session.keeps_resolving()
+
+    def end(self, result: Result) -> None:
+        resume, self.resume = self.resume, None
+        if resume is not None:
+            resume(result)
 
 
 class Sequence:
-    """Commands that must take effect in order. Each is submitted once, and calls `Outbox.on_ended` after its reply."""
+    """Commands that must take effect in order. Each is submitted once, and calls `on_answered` when it ends."""
 
-    __slots__ = ("needs_own_batch", "refusal", "running", "waiting")
-
-    def __init__(self) -> None:
+    def __init__(self, outbox: Outbox) -> None:
+        self.outbox = outbox
         self.waiting: deque[Submission] = deque()
-        self.running = 0
-        """How many commands have left `waiting`, and have not ended."""
+        self.unanswered = 0
+        self._is_busy = False
+        """True from when its next programs may be sent until they have their results."""
         self.needs_own_batch = False
+        self.advanced_ms = 0.0
+        """When the sequence was last empty, or a leader last answered it."""
         self.refusal: Failure | None = None
         """If set, the waiting commands fail with it."""
+
+    def submit(self, submission: Submission) -> None:
+        if not self.unanswered:
+            self.advanced_ms = self.outbox.clock.monotonic_ms()
+        self.unanswered += 1
+        self.waiting.append(submission)
+        self._go_on()
+
+    def on_answered(self) -> None:
+        self.unanswered -= 1
+        self._go_on()
+
+    def resume(self, taken: list[Submission], results: list[Result]) -> None:
+        """Pass on the results of the first programs in `taken`. The others wait again."""
+        self.waiting.extendleft(reversed(taken[len(results) :]))
+        for place, result in enumerate(results):
+            taken[place].end(result)
+        self._is_busy = False
+        self._go_on()
+
+    def _go_on(self) -> None:
+        if not self._is_busy and self.waiting and self.unanswered <= len(self.waiting):
+            self._is_busy = True
+            self.outbox.add(self)
 
 
 _Part = tuple[Sequence, list[Submission]]
@@ -73,11 +110,9 @@ _Part = tuple[Sequence, list[Submission]]
 
 
 class _Batch:
-    __slots__ = ("count", "group", "kind", "parts", "size_bytes")
-
-    def __init__(self, group: Group, kind: int) -> None:
-        self.group = group
-        self.kind = kind
+    def __init__(self) -> None:
+        self.group: Group = ()
+        self.kind = READS
         self.parts: list[_Part] = []
         self.count = self.size_bytes = 0
 
@@ -85,30 +120,17 @@ class _Batch:
 class Outbox:
     def __init__(self, database: Database) -> None:
         self._database = database
+        self.clock: Clock = database.clock
         self._ready: deque[Sequence] = deque()
-        """The sequences that have waiting commands, and no running ones."""
+        """The sequences whose next programs may be sent."""
         self._is_due = False
         self._free_slots = list(range(limits.BATCHES_MAX))
         """A heap, so that few batch keys are in use."""
 
-    @property
-    def program_bytes_max(self) -> int:
-        return min(limits.ONE_ROUND_WRITES_BYTES_MAX, self._database.value_bytes_max)
-
-    def submit(self, sequence: Sequence, submission: Submission, resume: Callable[[Result], None]) -> None:
-        """`resume` gets a failure if the outcome stays unknown for the session's `resolve_ms`, and for as long as the
-        session keeps resolving."""
-        submission.resume = resume
-        sequence.waiting.append(submission)
-        if len(sequence.waiting) == 1 and not sequence.running:
-            self._ready.append(sequence)
-            self._flush_soon()
-
-    def on_ended(self, sequence: Sequence, count: int = 1) -> None:
-        sequence.running -= count
-        if sequence.waiting and not sequence.running:
-            self._ready.append(sequence)
-            self._flush_soon()
+    def add(self, sequence: Sequence) -> None:
+        """Send the next programs of `sequence` at the end of this iteration."""
+        self._ready.append(sequence)
+        self._flush_soon()
 
     def _flush_soon(self) -> None:
         if not self._is_due:
@@ -119,83 +141,74 @@ class Outbox:
         self._is_due = False
         batches: dict[tuple[Group, int], _Batch] = {}
         shares = self._database.store.transactions().takes_batches()
+        bytes_max: int = min(limits.ONE_ROUND_WRITES_BYTES_MAX, self._database.value_bytes_max)
         for _ in range(len(self._ready)):
             if len(self._free_slots) <= len(batches):
                 break
             sequence = self._ready.popleft()
-            part = self._next_part(sequence, limits.BATCH_PROGRAMS_MAX if shares else 1)
+            part = self._next_part(sequence, limits.BATCH_PROGRAMS_MAX if shares else 1, bytes_max)
             if part is None:
                 continue
-            name, batch = (part.group, part.kind), batches.get((part.group, part.kind))
+            name = (part.group, part.kind)
+            batch = batches.get(name)
             if sequence.needs_own_batch or not shares:
                 sequence.needs_own_batch = False
                 self._send(part)
-            elif batch is None or not self._joins(part, batch):
+            elif batch is None or not _joins(part, batch, bytes_max):
                 batches[name] = part
                 if batch is not None:
                     self._send(batch)
-        for batch in batches.values():
-            self._send(batch)
+        for full in batches.values():
+            self._send(full)
 
-    def _next_part(self, sequence: Sequence, count_max: int) -> _Batch | None:
+    def _next_part(self, sequence: Sequence, count_max: int, bytes_max: int) -> _Batch | None:
         """Take the first programs of a sequence that can travel together. If the first cannot be sent, end its wait."""
         waiting, group_for = sequence.waiting, self._database.store.transactions().group_for
-        part, taken, bytes_max = _Batch((), READS), list[Submission](), self.program_bytes_max
-        refusal = sequence.refusal
+        part, refusal = _Batch(), sequence.refusal
+        taken: list[Submission] = []
         while waiting and len(taken) < count_max and refusal is None:
             one = waiting[0]
-            if one.session.has_left():
+            if one.session is not None and one.session.has_left():
                 refusal = LEFT
                 break
-            group, one.group = one.group or group_for(one.keys), ()
+            group: Group = one.group or group_for(one.keys)
+            one.group = ()
             if not group or (taken and group != part.group) or part.size_bytes + len(one.program) > bytes_max:
                 break
             taken.append(waiting.popleft())
             part.group, part.kind = group, max(part.kind, one.kind)
             part.size_bytes += len(one.program)
-        sequence.running = part.count = len(taken) or 1
         if not taken:
-            waiting.popleft().resume(refusal)
+            sequence.resume([waiting.popleft()], [refusal])
             return None
-        part.parts.append((sequence, taken))
+        part.parts, part.count = [(sequence, taken)], len(taken)
         return part
-
-    def _joins(self, part: _Batch, batch: _Batch) -> bool:
-        count, size_bytes = batch.count + part.count, batch.size_bytes + part.size_bytes
-        if count > limits.BATCH_PROGRAMS_MAX or size_bytes > self.program_bytes_max:
-            return False
-        batch.parts += part.parts
-        batch.count, batch.size_bytes = count, size_bytes
-        return True
 
     def _send(self, batch: _Batch) -> None:
         slot = heappop(self._free_slots)
         steps.run(self._outcomes(batch, slot), partial(self._on_outcomes, batch, slot))
 
-    async def _outcomes(self, batch: _Batch, slot: int) -> Items[Any] | Failure:
+    async def _outcomes(self, batch: _Batch, slot: int) -> list[Any] | Failure:
         transactions = self._database.store.transactions()
         if transactions.takes_batches():
             programs = [[one.program for one in taken] for _, taken in batch.parts]
             uses = [(one.keys[0], one.kind != READS) for _, taken in batch.parts for one in taken]
-            result = await self._put(batch, *transactions.label_batch(batch.group, slot, programs, uses))
+            result = await self._put(batch, transactions.label_batch(batch.group, slot, programs, uses))
         else:
             alone = batch.parts[0][1][0]
-            result = await self._put(batch, *transactions.label_program(alone.keys[0], alone.program))
+            result = await self._put(batch, transactions.label_program(alone.keys[0], alone.program))
             if isinstance(result, PutResult) and not result.done and result.outcomes:  # It names a better key.
-                key = cast(Key, result.outcomes)
-                result = await self._put(batch, *transactions.label_program(key, alone.program))
+                result = await self._put(batch, transactions.label_program(cast(Key, result.outcomes), alone.program))
         if isinstance(result, Failure):
             return result
-        return result.outcomes if result.done else [DECLINED] * len(batch.parts)
+        return list(result.outcomes) if result.done else [DECLINED] * len(batch.parts)
 
-    async def _put(self, batch: _Batch, request: PutRequest, close: Callable[[], None]) -> PutResult | Failure:
-        database = self._database
-        sent_ms = database.clock.monotonic_ms()
-        result: PutResult | Failure = await steps.Wait(partial(database.store.put, request))
+    async def _put(self, batch: _Batch, labelled: tuple[PutRequest, Callable[[], None]]) -> PutResult | Failure:
+        (request, close), sent_ms = labelled, self.clock.monotonic_ms()
+        result: PutResult | Failure = await steps.Wait(partial(self._database.store.put, request))
         if isinstance(result, Failure) and result.kind == "unknown" and batch.kind != READS:
-            in_doubt = InDoubtCommit(database, request, sent_ms, close, result)
             is_wanted = partial(self._is_wanted, batch, sent_ms, result)
-            resolved = await in_doubt.resolve(is_wanted)
+            resolved = await InDoubtCommit(self._database, request, sent_ms, close, result).resolve(is_wanted)
             if isinstance(resolved, PutResult) and (resolved.done or is_wanted()):
                 result = resolved
         close()
@@ -203,56 +216,53 @@ class Outbox:
 
     def _is_wanted(self, batch: _Batch, sent_ms: float, unknown: Failure) -> bool:
         """True if any command still waits for the outcome of `batch`. The sequences of the others get `unknown`."""
-        age_ms, is_wanted = self._database.clock.monotonic_ms() - sent_ms, False
-        for _, taken in batch.parts:
-            # Ask every session, because one that goes on without its client sends the reply then.
-            if True in [age_ms < one.session.resolve_ms or one.session.keeps_resolving() for one in taken]:
+        age_ms, is_wanted = self.clock.monotonic_ms() - sent_ms, False
+        for part in list(batch.parts):
+            sequence, taken = part
+            # Ask every command, because one that goes on without its client sends the reply then.
+            if True in [one.keeps_resolving(age_ms) for one in taken]:
                 is_wanted = True
-                continue
-            for one in taken:
-                resume, one.resume, one.session = one.resume, _ignore, Session(self._database)
-                resume(unknown)
+            elif taken[0].resume is not None:
+                sequence.resume(taken, [unknown] * len(taken))
         return is_wanted
 
-    def _on_outcomes(self, batch: _Batch, slot: int, outcomes: Items[Any] | Failure) -> None:
+    def _on_outcomes(self, batch: _Batch, slot: int, outcomes: list[Any] | Failure) -> None:
         heappush(self._free_slots, slot)
         if self._ready:
             self._flush_soon()
-        if isinstance(outcomes, Failure):
-            for sequence, taken in batch.parts:
-                self._on_failure(sequence, taken, outcomes, batch.kind)
-            return
-        end = 0
+        end, now_ms = 0, self.clock.monotonic_ms()
         for sequence, taken in batch.parts:
-            begin, last = end, end + len(taken)
-            while end < last and type(outcomes[end]) is bytes:
-                end += 1
-            results: list[Result] = list(outcomes[begin:end])
-            if end < last:
-                sequence.needs_own_batch = outcomes[end] == OWN_BATCH
-                results += [None] if outcomes[end] == DECLINED else []
-                end += 1
-            self._resume(sequence, taken, results)
-
-    def _on_failure(self, sequence: Sequence, taken: list[Submission], failure: Failure, kind: int) -> None:
-        """After a refusal, the first command tries the other way, which retries or finds the exact error."""
-        if failure.kind == "unknown" and kind != READS:
-            self._resume(sequence, taken, [failure] * len(taken))
-            return
-        since_ms = self._database.clock.monotonic_ms() - limits.PIPELINE_PATIENCE_MS
-        late = [failure for one in taken if one.since_ms < since_ms and failure.kind in ("unavailable", "overloaded")]
-        self._resume(sequence, taken, late or [None])
-
-    def _resume(self, sequence: Sequence, taken: list[Submission], results: Items[Result]) -> None:
-        """Pass on the results of the first programs in `taken`. The others wait again."""
-        if again := [one for one in taken[len(results) :] if one.resume is not _ignore]:
-            sequence.waiting.extendleft(reversed(again))
-            self.on_ended(sequence, len(again))
-        for one, result in zip(taken, results, strict=False):
-            if result is None:
-                self._database.store.count("transactions_declined")
-            one.resume(result)
+            results: list[Result]
+            if isinstance(outcomes, list):
+                begin, last = end, end + len(taken)
+                while end < last and type(outcomes[end]) is bytes:
+                    end += 1
+                results = outcomes[begin:end]
+                if end < last:
+                    sequence.needs_own_batch = outcomes[end] == OWN_BATCH
+                    results += [None] if outcomes[end] == DECLINED else []
+                    end += 1
+                sequence.advanced_ms = now_ms
+            else:
+                results = _results_after(outcomes, batch.kind, len(taken), now_ms - sequence.advanced_ms)
+            if taken[0].resume is not None:
+                if results and results[-1] is None:
+                    self._database.store.count("transactions_declined")
+                sequence.resume(taken, results)
 
 
-def _ignore(result: Result) -> None:
-    """Stands in for the callback of a command that has already ended."""
+def _joins(part: _Batch, batch: _Batch, bytes_max: int) -> bool:
+    """Add `part` to `batch`, or return False if it has no room."""
+    count, size_bytes = batch.count + part.count, batch.size_bytes + part.size_bytes
+    if count > limits.BATCH_PROGRAMS_MAX or size_bytes > bytes_max:
+        return False
+    batch.parts += part.parts
+    batch.count, batch.size_bytes = count, size_bytes
+    return True
+
+
+def _results_after(failure: Failure, kind: int, count: int, stalled_ms: float) -> list[Result]:
+    """After a refusal of their batch, the first of `count` commands runs on this node, which retries it or finds the
+    exact error. During a long outage they all fail, instead of timing out one after the other."""
+    is_outage = failure.kind in ("unavailable", "overloaded") and stalled_ms > limits.PIPELINE_PATIENCE_MS
+    return [failure] * count if is_outage or (failure.kind == "unknown" and kind != READS) else [None]

@@ -6,7 +6,7 @@ commands in `COMMANDS`. Errors begin with Redis's wording, which client librarie
 
 from __future__ import annotations
 
-from quorate.api.resp.command import Command
+from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.commands import (
     all_keys,
     bitmaps,
@@ -22,6 +22,7 @@ from quorate.api.resp.commands import (
     introspection,
     lists,
     native,
+    plain,
     pubsub,
     scripts,
     sets,
@@ -32,7 +33,7 @@ from quorate.api.resp.commands import (
 )
 from quorate.api.resp.commands.discovery import cluster, sentinel
 from quorate.api.resp.programs import at_leader
-from quorate.api.resp.sequences import in_sequence
+from quorate.api.resp.sequences import handler_in_sequence
 
 _TYPES = (strings, bitmaps, hashes, sets, sorted_sets, geo, lists, blocking, streams, hyperloglogs)
 _KEYS = (expiry, generic, all_keys)
@@ -52,7 +53,8 @@ def _table(commands: list[Command]) -> dict[bytes, Command]:
     table = {one.name.upper().encode(): at_leader(one) if one.name in _AT_LEADER else one for one in commands}
     assert len(table) == len(commands), "each command has one definition"
     for command in table.values():
-        command.in_sequence = in_sequence(command)
+        if command.run is not None and command.first_key and BLOCKING not in command.flags:
+            command.in_sequence = command.handled_by(plain.in_sequence(command.name, handler_in_sequence(command)))
     return table
 
 

@@ -13,12 +13,13 @@ from quorate.api.resp.call import announce_put, repeat_if_unprepared
 from quorate.api.resp.command import Handler
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.pipeline import PendingReply
+from quorate.api.resp.single_requests import get_in_sequence, put_in_sequence
 from quorate.base.failure import Failure
 from quorate.data.ttls import BUCKET
 from quorate.data.types.counters import addition
 from quorate.data.types.elements import WRONG_TYPE
 from quorate.data.types.hashes import assignment
-from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutReply, PutResult
 from quorate.values.elements.changes import ADDED
 from quorate.values.requests import PutRequest
 
@@ -92,7 +93,30 @@ def get(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.store.get(GetRequest(bucket, key), pending.on_result)
 
 
-def set_or(general: Handler) -> Handler:
+def _get_in_sequence(connection: RespConnection, arguments: list[bytes]) -> None:
+    key = connection.key(arguments[1])
+    pending = PendingGet(connection, connection.resp3)
+    connection.pending.append(pending)
+    get_in_sequence(connection, key, pending.on_result)
+
+
+def in_sequence(name: str, general: Handler) -> Handler:
+    """Return the handler with which a command joins its connection's sequence: `general`, or a faster one."""
+    if name == "get":
+        return _get_in_sequence
+    if name in ("incr", "incrby", "decr", "decrby"):
+        return add_or(1 if name.startswith("i") else -1, general, True)
+    return set_or(general, True) if name == "set" else hset_or(general, True) if name == "hset" else general
+
+
+def _put(connection: RespConnection, request: PutRequest, reply: PutReply, is_in_sequence: bool) -> None:
+    if is_in_sequence:
+        put_in_sequence(connection, request, reply)
+    else:
+        connection.store.put(request, reply)
+
+
+def set_or(general: Handler, is_in_sequence: bool = False) -> Handler:
     """Return the handler of SET. It passes other options, errors and oversized values to `general`."""
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -107,12 +131,12 @@ def set_or(general: Handler) -> Handler:
         pending = PendingSet(connection, connection.resp3, size)
         connection.pending.append(pending)
         pending.request = request = PutRequest(bucket, key, value, "", None, 0, ttl_ms)
-        connection.store.put(request, pending.on_result)
+        _put(connection, request, pending.on_result, is_in_sequence)
 
     return handler
 
 
-def add_or(sign: int, general: Handler) -> Handler:
+def add_or(sign: int, general: Handler, is_in_sequence: bool = False) -> Handler:
     """Return the handler of INCR and INCRBY, or of DECR and DECRBY if `sign` is -1. Unusual amounts go to `general`."""
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -123,12 +147,12 @@ def add_or(sign: int, general: Handler) -> Handler:
         request = addition(connection.key(arguments[1]), sign * amount)
         pending = PendingChange(connection, request, True, 0)
         connection.pending.append(pending)
-        connection.store.put(request, pending.on_result)
+        _put(connection, request, pending.on_result, is_in_sequence)
 
     return handler
 
 
-def hset_or(general: Handler) -> Handler:
+def hset_or(general: Handler, is_in_sequence: bool = False) -> Handler:
     """Return the handler of HSET. It passes several fields, errors and oversized arguments to `general`."""
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -141,7 +165,7 @@ def hset_or(general: Handler) -> Handler:
         connection.held_bytes += size
         pending = PendingChange(connection, request, False, size)
         connection.pending.append(pending)
-        connection.store.put(request, pending.on_result)
+        _put(connection, request, pending.on_result, is_in_sequence)
 
     return handler
 

@@ -1,0 +1,70 @@
+"""The simplest programs: the one get or put of a command on the fast path (`commands.plain`), in a sequence.
+
+The leader applies the request, and needs no session or coroutine. It declines whatever fails, so errors come from the
+usual way to the store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from quorate.api.resp.connection import RespConnection
+from quorate.base.failure import Failure
+from quorate.data.keys import Key
+from quorate.data.transactions.outbox import READS, WRITES, Result, Submission
+from quorate.dynamo.requests import GetRequest, GetResult, Outcomes, PutReply, PutResult
+from quorate.dynamo.versions.record_types import EMPTY_CONTEXT, Sibling
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import LeaderKeys
+
+GET: Final = b"G"
+PUT: Final = b"P"
+"""The first byte of such a program. All others begin with the header of an array."""
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_key: Final = msgspec.msgpack.Decoder(Key).decode
+_decode_put: Final = msgspec.msgpack.Decoder(PutRequest).decode
+_decode_siblings: Final = msgspec.msgpack.Decoder(list[Sibling]).decode
+_decode_outcomes: Final = msgspec.msgpack.Decoder(Outcomes).decode
+
+# The client's node.
+
+
+def get_in_sequence(connection: RespConnection, key: Key, reply: Callable[[GetResult | Failure], None]) -> None:
+    submission = Submission(None, [key], GET + _encode(key), READS, partial(_on_got, connection, key, reply))
+    connection.sequence.submit(submission)
+
+
+def put_in_sequence(connection: RespConnection, request: PutRequest, reply: PutReply) -> None:
+    keys, resume = [(request.bucket, request.key)], partial(_on_put, connection, request, reply)
+    connection.sequence.submit(Submission(None, keys, PUT + _encode(request), WRITES, resume))
+
+
+def _on_got(connection: RespConnection, key: Key, reply: Callable[[GetResult | Failure], None], result: Result) -> None:
+    if result is None:
+        connection.store.get(GetRequest(*key), reply)
+    else:
+        reply(GetResult(EMPTY_CONTEXT, _decode_siblings(result)) if isinstance(result, bytes) else result)
+
+
+def _on_put(connection: RespConnection, request: PutRequest, reply: PutReply, result: Result) -> None:
+    if result is None:
+        connection.store.put(request, reply)
+    else:
+        reply(PutResult(EMPTY_CONTEXT, 0, _decode_outcomes(result)) if isinstance(result, bytes) else result)
+
+
+# The leader.
+
+
+def run_request(program: bytes, keys: LeaderKeys) -> bytes | None:
+    """Raises `msgspec.DecodeError`."""
+    if program.startswith(GET):
+        found = keys.get(_decode_key(program[1:]))
+        return _encode(found.siblings) if isinstance(found, GetResult) and found.collection is None else None
+    result = keys.put(_decode_put(program[1:]))
+    return _encode(result.outcomes) if isinstance(result, PutResult) else None
