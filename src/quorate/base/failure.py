@@ -22,6 +22,7 @@ class Code(Enum):
 
     BUCKET_REPLACED = "the bucket has just been deleted or replaced"
     KEY_CHANGED = "the key has changed while the command ran; repeat the command"
+    KEY_HELD = "not done: a long script or transaction holds the key; repeat the command"
     KEEPS_CHANGING = "other clients keep changing the data; nothing was taken"
     LOCK_EXPIRED = "another command has taken the key's turn, and nothing was written; repeat the command"
     NO_OBSERVED_RESETS = "the bucket or the feature level has changed since the key was read"

@@ -171,6 +171,8 @@ TRANSACTION_REPLIES_BYTES_MAX: Final = COMMAND_BYTES_MAX
 """The maximum size of one transaction's replies, which stay in memory until it commits."""
 TRANSACTION_LOCK_MS: Final = 100
 """How long a transaction may hold a lock on a contended key. Larger and older transactions get longer."""
+FIRM_LOCK_MS: Final = 60_000
+"""The lease of a lock that ordinary writes cannot break. A long transaction takes such locks after a lost race."""
 INTENT_PATIENCE_MS: Final = 400
 """How long a write waits for another client's open transaction before aborting it. Large transactions get longer."""
 INTENT_WAIT_MS_MAX: Final = 1_500

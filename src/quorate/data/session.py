@@ -334,11 +334,11 @@ class Session:
     async def _when_ready(
         self, ask: Callable[[R, Callable[[T | Failure], None]], None], request: R, answer: T | Failure
     ) -> T | Failure:
-        """Retry a request while replicas are catching up, or its coordinator is preparing the collection for it."""
+        """Retry a request while replicas are catching up, its collection is being prepared, or a script holds it."""
         clock = self.database.clock
         began_ms = clock.monotonic_ms()
         while isinstance(answer, Failure) and self.connected:
-            is_preparing = answer.code is Code.PREPARING
+            is_preparing = answer.code in (Code.PREPARING, Code.KEY_HELD)
             limit_ms = REQUEST_TIMEOUT_MAX_MS if is_preparing else REQUEST_TIMEOUT_DEFAULT_MS
             left_ms = (self._ends_ms or began_ms + (0 if request.timeout_ms else limit_ms)) - clock.monotonic_ms()
             if not (answer.retry_after_ms < left_ms if is_preparing else answer.may_pass_within(left_ms)):

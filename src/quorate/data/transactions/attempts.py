@@ -58,6 +58,8 @@ class Attempts:
         self._reserved: dict[Key, None] = {}
         self._transactions = session.database.store.transactions()
         self.lost_races = 0
+        self.is_firm = False
+        """True if the transaction locks all keys that it reads, and other writes cannot break those locks."""
         self._may_speculate = speculates
         self.has_speculated = False
         """True if the current attempt has used a speculative read."""
@@ -128,7 +130,7 @@ class Attempts:
         return found
 
     def _is_thrifty(self, among: int) -> bool:
-        return among <= limits.FAN_OUT_REQUESTS_MAX and self.lost_races < _THRIFTY_RACES_MAX
+        return among <= limits.FAN_OUT_REQUESTS_MAX and self.lost_races < _THRIFTY_RACES_MAX and not self.is_firm
 
     async def read(self, key: Key, among: int, is_contended: bool = True) -> GetResult:
         """Read one of this attempt's `among` keys. A small transaction at first locks only the contended ones."""
@@ -160,6 +162,8 @@ class Attempts:
     def _lease_ms(self, among: int) -> int:
         """Return the lease for a lock. A large transaction needs it until it commits, or rivals would stop each
         other."""
+        if self.is_firm:
+            return limits.FIRM_LOCK_MS
         least_ms = limits.TRANSACTION_LOCK_MS + among
         if among <= limits.FAN_OUT_REQUESTS_MAX:
             return min(least_ms + self._waited_ms() // 2, limits.INTENT_WAIT_MS_MAX)
@@ -224,8 +228,9 @@ class Attempts:
         result = await (self._commit_labelled if is_labelled else self._commit)(writes, reads)
         if result.done:
             self._session.has_written = True
-            for key in [*reads, *[(write.bucket, write.key) for write in writes]] if self._reserved else ():
-                self._reserved.pop(key, None)
+            if self._reserved and not self.is_firm:  # Only `end` releases firm locks.
+                for key in [*reads, *[(write.bucket, write.key) for write in writes]]:
+                    self._reserved.pop(key, None)
         return result
 
     async def _commit(self, writes: Sequence[PutRequest], reads: Mapping[Key, Context]) -> CommitResult:

@@ -34,9 +34,10 @@ _READS_PER_STEP: Final = 256
 _KEEP_READS_MS: Final = limits.TRANSACTION_LOCK_MS // 2
 """A rerun reuses reads up to this age. Older keys may have changed, and their locks need renewing."""
 _FREE_RUNS_MAX: Final = 12
-"""This many runs that only discover more keys do not count as attempts."""
+"""This many runs that only discover more keys, or more pages, do not count as attempts."""
 _DECLARED_RACES_MAX: Final = 3
-"""Until it has lost this many races, a large script locks only its declared keys, which usually guard the rest."""
+"""Until it has lost this many races, a large script locks only its declared keys, which usually guard the rest.
+A long one has only three attempts, so it locks all keys one race earlier."""
 _GET_REPEATS_MAX: Final = 20
 _SHARED_KEYS_MAX: Final = limits.FAN_OUT_REQUESTS_MAX // 2
 """A batch of transactions on different keys stays small enough to read speculatively."""
@@ -133,6 +134,8 @@ class _Batch:
         self._after_commit: Sequence[Callable[[], object]] = ()
         """The outcomes and the deferred effects of the latest attempt to commit."""
         self._held_bytes = 0
+        self._ran_ms = 0.0
+        """How long the latest run of the bodies has taken."""
         self._read_ms = 0.0
         """When the batch last began to read all its keys."""
 
@@ -207,7 +210,13 @@ class _Batch:
             if result.done:
                 return outcomes
             self._note_contention((result.refused if isinstance(result, CommitResult) else ()) or workspace.versions())
+            attempts.is_firm = attempts.is_firm or self._is_long(writes)
             await attempts.lose_race()
+
+    def _is_long(self, writes: list[PutRequest]) -> bool:
+        """True if an attempt takes so long that the writes of other clients would keep breaking its locks."""
+        size = len(self._keys) + sum([len(write.changes) for write in writes])
+        return bool(writes) and (self._ran_ms > limits.INTENT_PATIENCE_MS or size > limits.ATOMIC_COMMAND_KEYS_MAX)
 
     async def _run_checked(self, reads: dict[Key, GetResult]) -> _Ran | None:
         """Run the bodies. Returns None if the caller must run them again, after reading the keys missing from `reads`.
@@ -277,7 +286,7 @@ class _Batch:
                 self._keys = list(self._locked)  # A rival has probably done the work, so the extra keys may differ now.
             self._read_ms = self._database.clock.monotonic_ms()
             self._hold(-self._held_bytes)
-        spares = self._is_large() and self._attempts.lost_races < _DECLARED_RACES_MAX
+        spares = self._is_large() and self._attempts.lost_races + self._attempts.is_firm < _DECLARED_RACES_MAX
         unreserved = set(self._keys[len(self._locked) :] if spares else ())
         for count, key in enumerate(self._speculated(), 1):
             if key not in reads and (found := self._attempts.read_speculatively(key)) is not None:
@@ -317,7 +326,7 @@ class _Batch:
 
     async def _run_with_pages(self, reads: dict[Key, GetResult]) -> tuple[Workspace, list[Any]]:
         """Run the bodies on what was read, and again whenever they lack pages that this node has to fetch."""
-        fetched = Fetched(self._database.random)
+        fetched, free_runs = Fetched(self._database.random), _FREE_RUNS_MAX
         while True:
             workspace = self._workspace(reads, fetched)
             outcomes = await self._run_bodies(workspace)
@@ -331,7 +340,8 @@ class _Batch:
                 failure = await steps.Wait[Failure | None](partial(self._session.store.fetch_pages, missing))
                 if failure is not None:
                     raise Failed(failure)
-            self._attempts.begin()
+            if (free_runs := free_runs - 1) < 0:
+                self._attempts.begin()
 
     def _workspace(self, reads: dict[Key, GetResult], fetched: Fetched) -> Workspace:
         database = self._database
@@ -361,14 +371,15 @@ class _Batch:
         """If the bodies would block the node for too long, the last ones move to a new batch."""
         clock = self._database.clock
         outcomes: list[Any] = []
-        ends_ms = clock.monotonic_ms() + limits.ISOLATED_STEP_MS
+        began_ms = clock.monotonic_ms()
         for transaction in self._transactions:
-            if outcomes and clock.monotonic_ms() > ends_ms:
+            if outcomes and clock.monotonic_ms() > began_ms + limits.ISOLATED_STEP_MS:
                 self._start_again(self._transactions[len(outcomes) :])
                 del self._transactions[len(outcomes) :]
                 break
             inside = transaction.session.fork(workspace)
             outcomes.append(await inside.outcome(transaction.body(inside)))
+        self._ran_ms = clock.monotonic_ms() - began_ms
         return outcomes
 
     async def _supply(self, workspace: Workspace) -> None:

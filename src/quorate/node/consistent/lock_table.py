@@ -3,7 +3,8 @@
 Without locks, the transactions nearest to a key would win every race. So a transaction that has lost a race takes a
 *ticket*, a priority number, and locks its keys as it reads them. Other writers wait until it has written, or its lease
 ends. A lower ticket is older, and takes the lock from a higher one, so there are no deadlocks. An ordinary write breaks
-a lock rather than time out.
+a lock rather than time out. That would starve a long script, so its locks are *firm*: they last until it ends, and an
+ordinary write is refused, and repeated by its sender.
 
 Locks live only in memory. Losing one can cause a retry, but never a wrong result.
 """
@@ -15,8 +16,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorate.base.failure import Failure
-from quorate.base.limits import CHANGES_WAITING_MAX, INTENT_PATIENCE_MS, INTENT_WAIT_MS_MAX
+from quorate.base.failure import Code, Failure
+from quorate.base.limits import CHANGES_WAITING_MAX, FIRM_LOCK_MS, INTENT_PATIENCE_MS, INTENT_WAIT_MS_MAX
 from quorate.dynamo.requests import GetRequest
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import WaitingRequest
@@ -40,6 +41,8 @@ from quorate.values.transactions.protocol import (
 _CHECK_INTERVAL_MS: Final = 250
 _PROGRAM_WAITS_MS: Final = 20
 _BUSY: Final = Failure("overloaded", "too many requests wait for a transaction on this key", [], 100)
+_HELD: Final = Failure("overloaded", Code.KEY_HELD.value, [], 50)
+_FIRM_WAITS_MS: Final = 100
 _BACKING_UP: Final = Failure("overloaded", "transactions on several keys wait for a backup to begin", [], 100)
 
 
@@ -48,6 +51,7 @@ class _Lock(NamedTuple):
     waiting: list[WaitingRequest]
     since_ms: float
     """When the key was first locked. This and `waiting` stay the same when an older ticket takes over the lock."""
+    is_firm: bool = False
 
 
 class LockTable:
@@ -123,7 +127,7 @@ class LockTable:
         if step is None or step.action == RESERVE or (step.action == WRITE and not is_own):
             if step is not None and step.action == RESERVE and (lock is None or step.ticket <= lock.ticket):
                 last = lock or _Lock(0, [], self._node.ports.clock.monotonic_ms())
-                self._lock(key, _Lock(step.ticket, last.waiting, last.since_ms), step)
+                self._lock(key, _Lock(step.ticket, last.waiting, last.since_ms, step.lease_ms >= FIRM_LOCK_MS), step)
             elif lock is not None and not isinstance(one.request, GetRequest):
                 self._hold(one, lock.waiting)
                 if is_ordinary(step):
@@ -132,7 +136,8 @@ class LockTable:
             return True
         if step.action not in (PREPARE, GUARD, COMMIT, WRITE, RELEASE):
             return True
-        if is_own:
+        # A firm lock outlasts its intent, which a write could otherwise abort.
+        if lock is not None and is_own and not (lock.is_firm and step.action in (PREPARE, GUARD)):
             left.extendleft(reversed(self._unlock(key)))
         if step.action == RELEASE or not (is_own or lock is None):
             one.answer(DONE if step.action == RELEASE else REFUSED)
@@ -168,12 +173,16 @@ class LockTable:
     def _give_way_in_time(self, key: bytes, write: WaitingRequest, met: _Lock) -> None:
         def look() -> None:
             lock = self._locks.get(key)
-            if lock is not None and lock.waiting is met.waiting and not write.answered:
+            if lock is None or lock.waiting is not met.waiting or write.answered:
+                return
+            if lock.is_firm:
+                write.answer(_HELD)
+            else:
                 self._node.queues.resume(key, self._unlock(key))
 
         ports = self._node.ports
         wait_ms = self.patient_until_ms(write, met.since_ms) - ports.clock.monotonic_ms()
-        ports.scheduler.call_later(max(0.0, wait_ms), look)
+        ports.scheduler.call_later(_FIRM_WAITS_MS if met.is_firm else max(0.0, wait_ms), look)
 
     def _unlock(self, key: bytes) -> list[WaitingRequest]:
         """Release the key's lock, and return the waiting requests: plain writes first, then by ascending ticket."""

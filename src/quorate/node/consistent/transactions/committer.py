@@ -38,6 +38,7 @@ from quorate.values.intent_types import CommitRecord, Intent, KeyName, Step
 from quorate.values.registers.completions import Deliveries
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import (
+    ABORT,
     ABORTED,
     APPLY,
     COMMIT,
@@ -62,6 +63,7 @@ from quorate.values.transactions.protocol import (
 _encode: Final = msgspec.msgpack.Encoder().encode
 _AGAIN: Final = CommitResult(False)
 _RETRY_MS: Final = 50
+_ABORT_RETRY_MS: Final = 500
 _NAMES_PER_MS_MIN: Final = 25
 _ATTEMPTS_PER_PUT: Final = 1 << 10
 """`inquiry` adds this to a put's attempt number, so that its request outranks every resend of that put."""
@@ -156,8 +158,9 @@ class Committer:
         self, key: KeyName, ticket: int, lease_ms: int, may_speculate: bool, reply: Callable[[GetResult | None], None]
     ) -> None:
         most_ms = max(lease_ms, limits.INTENT_WAIT_MS_MAX)
+        timeout_ms = min(2 * most_ms, limits.REQUEST_TIMEOUT_MAX_MS)
         step = Step(RESERVE, self._node.ports.number, ticket, lease_ms=min(lease_ms + self._distance_ms(), most_ms))
-        request = PutRequest(*self._live(key), w=int(may_speculate), timeout_ms=2 * most_ms, step=step)
+        request = PutRequest(*self._live(key), w=int(may_speculate), timeout_ms=timeout_ms, step=step)
         self._node.put(request, lambda answer: reply(answer.before if isinstance(answer, PutResult) else None))
 
     def release(self, keys: Sequence[KeyName], ticket: int) -> None:
@@ -230,8 +233,17 @@ class Committer:
         resolved = await send_to_all(node, commit.prepared, step, timeout_ms)
         if done and resolved and not syncs_later:
             commit_records.on_finished(intent.primary, intent.transaction)
+        if not (done or resolved) and intent.patience_ms >= limits.COMMIT_MS_MAX:
+            run(self._abort(intent))
         if not replies_first:
             reply(result)
+
+    async def _abort(self, intent: Intent) -> None:
+        """Abort a large transaction whose intents have stayed. Others would wait for it until its time is up."""
+        for _ in range(intent.patience_ms // _ABORT_RETRY_MS):
+            if await self._backup_pause.outside(partial(ask_primary, self._node, intent, ABORT)) is not None:
+                return
+            await pause(self._node.ports, _ABORT_RETRY_MS)
 
 
 class _Commit:

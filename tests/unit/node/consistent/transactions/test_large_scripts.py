@@ -5,8 +5,10 @@ from __future__ import annotations
 import pytest
 from hiredis import ReplyError
 
+from quorate.api.resp.commands.script_calls import ScriptCalls
 from quorate.api.resp.scripting import sandbox
 from quorate.base import limits
+from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import Read
 from quorate.node.consistent.transactions import steps
 from quorate.values.transactions.protocol import ABORT, APPLY, CHECK, COMMIT, PREPARE
@@ -166,3 +168,91 @@ def test_a_script_gets_room_for_a_reply_up_to_the_setting():
     assert client.call("EVAL", script, 1, "b:k") == size
     cluster.server(1).database.limit_transactions(1_000, 3 * size)
     assert "replies of at most" in str(client.call("EVAL", script, 1, "b:k"))
+
+
+def slow_down(cluster, node, monkeypatch):
+    """Each run of a script, and each round of its commit, takes longer than another write may wait."""
+    pause, put = ScriptCalls.pause, cluster.nodes[node].put
+    monkeypatch.setattr(sandbox, "SCRIPT_INSTRUCTIONS_MAX", 0)
+    monkeypatch.setattr(sandbox, "_STEP_S", 10)
+    monkeypatch.setattr(ScriptCalls, "pause", lambda self: pause(self, 1_000))
+
+    def send(request, reply):
+        delay_ms = 1_200 if request.step.action == PREPARE else 0
+        put(request, lambda answer: cluster.ports[node].call_later(delay_ms, lambda: reply(answer)))
+
+    cluster.send_steps_by(node, send)
+
+
+MOVE = """
+for _ = 1, 1000 do end
+local jobs = redis.call('ZRANGEBYSCORE', KEYS[1], 0, 0)
+redis.call('ZREMRANGEBYRANK', KEYS[1], 0, #jobs - 1)
+return redis.call('RPUSH', KEYS[2], unpack(jobs))
+"""
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("size", [3, 5])
+@pytest.mark.parametrize("queue", ["b:a", "b:z"])
+def test_a_long_script_and_the_steady_writers_of_its_keys_all_succeed(queue, size, monkeypatch):
+    cluster = TransactionCluster(size)
+    client, producers, added = cluster.client(2), [cluster.client(node) for node in cluster.nodes], 0
+    client.call("ZADD", "b:delayed", *[word for key in KEYS for word in (0, key)])
+    slow_down(cluster, 2, monkeypatch)
+    client.send(("EVAL", MOVE, 2, "b:delayed", queue))
+    while not client.has_reply():
+        added += 1
+        producers[added % size].send(("ZADD", "b:delayed", 1, added))
+        cluster.run_until(producers[added % size].has_reply, 30_000)
+        assert producers[added % size].reply() == 1
+        cluster.world.run(100)
+    assert client.reply() == len(KEYS)
+    assert client.call("ZADD", "b:delayed", 1, "last") == 1 and client.call("ZCARD", "b:delayed") == added + 1
+
+
+def test_a_script_whose_undeclared_keys_keep_changing_succeeds(monkeypatch):
+    cluster = tagged()
+    client, writer, number = cluster.client(2), cluster.client(3), 0
+    slow_down(cluster, 2, monkeypatch)
+    client.send(INVALIDATE)
+    while not client.has_reply():
+        number += 1
+        writer.send(("APPEND", KEYS[-1 - number % 50], "+"))
+        cluster.run_until(writer.has_reply, 30_000)
+        assert not isinstance(writer.reply(), ReplyError)
+        cluster.world.run(100)
+    assert client.reply() == 1
+
+
+def test_the_firm_locks_of_a_dead_node_end():
+    cluster, replies = TransactionCluster(), []
+    cluster.client(1).call("SET", "b:k", "old")
+    holder, other = (number for number in cluster.nodes if number != leader_of(cluster))
+    cluster.nodes[holder].transactions().reserve((b"b", b"k"), 1, limits.FIRM_LOCK_MS, False, replies.append)
+    cluster.run_until(lambda: bool(replies))
+    client = cluster.client(other)
+    client.send(("DEL", "b:k"))
+    cluster.world.run(3_000)
+    assert not client.has_reply()
+    cluster.kill(holder)
+    cluster.run_until(client.has_reply, 1_000)
+    assert client.reply() == 1
+
+
+def test_the_intents_of_a_failed_attempt_do_not_hold_up_the_next():
+    cluster = tagged()
+    put, outage = cluster.nodes[2].put, []
+
+    def send(request, reply):
+        if (request.step.action, request.key) == (PREPARE, b"150") and not outage:
+            outage.append(cluster.ports[2].monotonic_ms() + 4_000)
+        if outage and cluster.ports[2].monotonic_ms() < outage[0]:
+            reply(Failure("overloaded", "busy"))
+        else:
+            put(request, reply)
+
+    cluster.send_steps_by(2, send)
+    assert isinstance(cluster.client(2).call(*INVALIDATE), ReplyError)
+    cluster.world.run(3_000)
+    assert cluster.client(3).call(*INVALIDATE) == 1
