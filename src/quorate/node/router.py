@@ -50,7 +50,6 @@ from quorate.node.common.parts.key_queues import KeyQueues, WaitingRequest
 from quorate.node.common.parts.peers import NodePeers
 from quorate.node.common.requests.admission import Admission
 from quorate.node.consistent.groups.path import GroupPath, change_register_expiry
-from quorate.node.consistent.groups.pause import LeaderPause
 from quorate.replica.storage import NodeStorage
 from quorate.values.requests import PutRequest
 
@@ -78,7 +77,6 @@ class Router(NodeContext):
         self._plain = PlainPath(operations, admission, self.leases.requeuer)
         self._merging = MergingPath(operations, admission, self.leases)
         self.group_path = GroupPath(operations, admission, self.leases.locks)
-        self._leader_pause = LeaderPause(self, self.group_path.groups)
         self.coordinator = self._plain
         self._cold_reads = storage.cold_reads
         self.cold_requests = ColdRequests(self)
@@ -127,7 +125,7 @@ class Router(NodeContext):
             self._plain.put(PlainPut(bucket, request, reply, remaining_ms, caught_up))
 
     def pause_leaders(self, members: list[int]) -> Awaitable[None]:
-        return self._leader_pause.everywhere(members)
+        return self.group_path.groups.pause.everywhere(members)
 
     def change_expiry(self, request: ExpiryRequest, reply: ExpiryReply) -> None:
         if self._cold_reads.is_on and self.cold_requests.parks(request, reply, self.change_expiry):

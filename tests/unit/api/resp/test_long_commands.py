@@ -251,6 +251,7 @@ def test_only_whole_words_count_as_the_branches_of_a_script(word: str) -> None:
 def test_the_checks_and_the_plan_of_a_multi_parse_few_names_between_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     clients = Clients()
     clients.servers[1].logins.renew({"ann": user(write=("carts",))})
+    clients.servers[1].database.transaction_keys_max = 10_000
     client, keys = clients.client(), [f"carts:{number}" for number in range(12_000)]
     client.call("AUTH", "ann", PASSWORD)
     assert client.call("DEL", *keys[:2_000], "stock:k", *keys[:9]).startswith("NOPERM")

@@ -13,7 +13,7 @@ from quorate.base.feature_level import LEVEL_0_12
 from quorate.dynamo.gossip.answers import answers_with_own, serve
 from quorate.net.waits import pause
 from quorate.node.common.context import NodeContext
-from quorate.node.consistent.groups.service import Groups
+from quorate.node.consistent.groups.group import Group
 from quorate.node.consistent.messages import PauseAsk, PauseReply
 
 PAUSE_MS: Final = 400
@@ -22,9 +22,11 @@ _DRAIN_MS: Final = PAUSE_MS // 4
 
 
 class LeaderPause:
-    def __init__(self, node: NodeContext, groups: Groups) -> None:
+    def __init__(self, node: NodeContext, groups: dict[tuple[int, ...], Group]) -> None:
         self._node = node
         self._groups = groups
+        self.version = -1
+        """Requests wait at their leaders while the ring has this version."""
         serve(node.peers, PauseAsk, self._answer)
 
     async def everywhere(self, members: list[int]) -> None:
@@ -35,9 +37,9 @@ class LeaderPause:
             await answers_with_own(self._node.peers, members, question, _DRAIN_MS, self._answer)
 
     async def _answer(self, ask: PauseAsk) -> PauseReply:
-        groups, ports = self._groups, self._node.ports
-        if ask.ring_version == self._node.view.version != groups.paused_version:
-            groups.paused_version = ask.ring_version
+        ports = self._node.ports
+        if ask.ring_version == self._node.view.version != self.version:
+            self.version = ask.ring_version
             ports.scheduler.call_later(PAUSE_MS, partial(self._end, ask.ring_version))
         ends_ms = ports.clock.monotonic_ms() + _DRAIN_MS
         while ports.clock.monotonic_ms() < ends_ms and self._holds_replies():
@@ -45,10 +47,10 @@ class LeaderPause:
         return PauseReply(ask.id)
 
     def _holds_replies(self) -> bool:
-        return any(group.leader is not None and group.leader.held() for group in self._groups.groups.values())
+        return any(group.leader is not None and group.leader.held() for group in self._groups.values())
 
     def _end(self, ring_version: int) -> None:
-        if self._groups.paused_version == ring_version:
-            self._groups.paused_version = -1
-            for group in self._groups.groups.values():
+        if self.version == ring_version:
+            self.version = -1
+            for group in self._groups.values():
                 group.unpark()

@@ -26,6 +26,7 @@ from quorate.node.consistent.groups.handover import copy_targets, former_groups,
 from quorate.node.consistent.groups.key_writes import latest_record
 from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.groups.loads import Loads
+from quorate.node.consistent.groups.pause import LeaderPause
 from quorate.node.consistent.lock_table import LockTable
 from quorate.replica.registers.messages import Accept, Accepted, Drained, GroupMessage, Hurry, Prepare, Promise
 from quorate.replica.registers.register_store import Held
@@ -53,8 +54,7 @@ class Groups:
         self._drained: set[tuple[int, ...]] = set()
         """The former groups that are known to have drained under this ring (`handover`)."""
         self._hurried_ms: dict[tuple[int, ...], float] = {}
-        self.paused_version = -1
-        """Requests wait at their leaders while the ring has this version (`pause`)."""
+        self.pause = LeaderPause(node, self.groups)
         self._is_stopping = False
         self._last_terms: list[Leader] = []
         """The terms to hand over. Later ones stay, or nodes that stop together would pass the lead back and forth."""
@@ -242,7 +242,7 @@ class Groups:
         while job.requests:
             leader = group.leader
             job.awaits_former_group = bool(placement.sides) and not self._has_inherited(placement)
-            if leader is None or not leader.has_room or job.awaits_former_group or self.paused_version == view.version:
+            if leader is None or not leader.has_room or job.awaits_former_group or self.pause.version == view.version:
                 if leader is None or job.awaits_former_group or not self.executor.load_early(leader, job):
                     group.parked.append(job)
                 return False
