@@ -110,8 +110,8 @@ def announce_put(pending: PendingReply, request: PutRequest, result: PutResult |
 def repeat_if_unprepared(
     pending: PendingReply, request: PutRequest, failure: Failure, reply: Callable[[PutResult | Failure], None]
 ) -> None:
-    """Retry a failed write that has no session, if its collection is being prepared or replicas are catching up."""
-    if failure.code is not Code.PREPARING and not failure.may_pass_within(REQUEST_TIMEOUT_DEFAULT_MS):
+    """Retry a failed write that has no session, if its key is being prepared or held, or replicas are catching up."""
+    if failure.code not in (Code.PREPARING, Code.KEY_HELD) and not failure.may_pass_within(REQUEST_TIMEOUT_DEFAULT_MS):
         reply(failure)
         return
     session = session_for(pending)

@@ -9,6 +9,7 @@ from quorate.api.resp.commands.script_calls import ScriptCalls
 from quorate.api.resp.scripting import sandbox
 from quorate.base import limits
 from quorate.base.failure import Failure
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.dynamo.quorum.messages import Read
 from quorate.node.consistent.transactions import steps
 from quorate.values.transactions.protocol import ABORT, APPLY, CHECK, COMMIT, PREPARE
@@ -38,8 +39,8 @@ def small_bounds(monkeypatch):
     monkeypatch.setattr(steps, "_ITEMS_PER_STEP", 64)
 
 
-def tagged(size=3, value="old"):
-    cluster = TransactionCluster(size)
+def tagged(size=3, value="old", **options):
+    cluster = TransactionCluster(size, **options)
     client = cluster.client(1)
     client.send(*[("SET", key, value) for key in KEYS], ("SADD", "b:tag", *KEYS))
     client.reply()
@@ -70,10 +71,10 @@ def on_step(cluster, node, action, key, event):
 
 
 @pytest.mark.sample(1)
-@pytest.mark.parametrize("size", [3, 5])
+@pytest.mark.parametrize(("size", "level"), [(3, FEATURE_LEVEL_MAX), (5, FEATURE_LEVEL_MAX), (3, FEATURE_LEVEL_MIN)])
 @pytest.mark.parametrize("way", WAYS)
-def test_a_transaction_deletes_all_keys_of_a_tag(way, size):
-    cluster = tagged(size)
+def test_a_transaction_deletes_all_keys_of_a_tag(way, size, level):
+    cluster = tagged(size, level=level)
     client = cluster.client(2)
     client.send(*WAYS[way])
     assert client.reply() in (1, [1] * (len(KEYS) + 1))
@@ -225,19 +226,20 @@ def test_a_script_whose_undeclared_keys_keep_changing_succeeds(monkeypatch):
     assert client.reply() == 1
 
 
-def test_the_firm_locks_of_a_dead_node_end():
+@pytest.mark.parametrize("write", ["SET b:k 2", "INCR b:k", "DEL b:k", "MSET b:k 2 b:other 2"])
+def test_a_write_waits_for_a_firm_lock_until_its_holder_dies(write):
     cluster, replies = TransactionCluster(), []
-    cluster.client(1).call("SET", "b:k", "old")
+    cluster.client(1).call("SET", "b:k", 1)
     holder, other = (number for number in cluster.nodes if number != leader_of(cluster))
     cluster.nodes[holder].transactions().reserve((b"b", b"k"), 1, limits.FIRM_LOCK_MS, False, replies.append)
     cluster.run_until(lambda: bool(replies))
     client = cluster.client(other)
-    client.send(("DEL", "b:k"))
+    client.send(write.split())
     cluster.world.run(3_000)
     assert not client.has_reply()
     cluster.kill(holder)
     cluster.run_until(client.has_reply, 1_000)
-    assert client.reply() == 1
+    assert client.reply() in (1, 2, b"OK")
 
 
 def test_the_intents_of_a_failed_attempt_do_not_hold_up_the_next():
