@@ -18,7 +18,7 @@ from quorate.client.wire.protocol import NO_SLOT, Command, Reply
 try:
     from opentelemetry import trace
 except ImportError:
-    raise CallerError("tracing needs OpenTelemetry: pip install 'quorate[otel]'") from None
+    raise CallerError("tracing needs OpenTelemetry: pip install opentelemetry-api") from None
 
 
 class TracedCalls:
