@@ -18,13 +18,12 @@ and no gain outside the hot path); PyPy (the engine, the event loop and the code
 
 from __future__ import annotations
 
-import hashlib
 import os
 import sys
 from collections import Counter
 from collections.abc import Sequence
 from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleSpec
-from importlib.util import spec_from_file_location
+from importlib.util import source_hash, spec_from_file_location
 from pathlib import Path
 from types import ModuleType
 from typing import Final
@@ -118,10 +117,12 @@ def run_upon_sources() -> None:
 
 def build_path() -> Path:
     """The folder that a build of these sources, for this Python, has or would have."""
-    digest = hashlib.blake2b(EXTENSION_SUFFIXES[0].encode(), digest_size=16)
+    # Python's own hash for byte code, because `hashlib` is slow to import.
+    root, digests = str(PACKAGE_PATH.parent), [EXTENSION_SUFFIXES[0].encode()]
     for name in ("quorate/_compiled.py", HEADER, *MODULES, *CONSTANTS):
-        digest.update((PACKAGE_PATH.parent / name).read_bytes())
-    return BUILDS_PATH / digest.hexdigest()
+        with open(f"{root}/{name}", "rb", buffering=0) as file:  # noqa: PTH123
+            digests.append(source_hash(file.read()))
+    return BUILDS_PATH / source_hash(b"".join(digests)).hex()
 
 
 def _reason_for_sources(build: Path) -> str:

@@ -11,9 +11,9 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from functools import partial, wraps
-from types import GenericAlias
-from typing import Any, Concatenate, Generic, ParamSpec, TypeAlias, TypeVar, cast, get_args, get_origin, get_type_hints
+from functools import cache, partial, wraps
+from types import GenericAlias, NoneType
+from typing import Any, Concatenate, Generic, ParamSpec, TypeAlias, TypeVar, cast, get_args, get_origin
 
 from quorate.base.errors import OutcomeUnknown
 
@@ -54,7 +54,7 @@ def blocking(method: Wrapped[Inner, P, Coroutine[Any, Any, T]]) -> Method[Inner,
     def call(self, /, *arguments, **options):  # type: ignore[no-untyped-def]
         return finish(method(self._inner, *arguments, **options))
 
-    _detach(call)
+    _detach(call, method.__module__)
     return call
 
 
@@ -65,13 +65,20 @@ def iterating(method: Wrapped[Inner, P, AsyncIterator[T]]) -> Method[Inner, P, I
     def call(self, /, *arguments, **options):  # type: ignore[no-untyped-def]
         return _iterate(method(self._inner, *arguments, **options))
 
-    _detach(call)
+    _detach(call, method.__module__)
     return call
 
 
-def _detach(call: Any) -> None:
+@cache
+def _evaluated(module: str, annotation: str) -> Any:
+    """Evaluate an annotation once. `get_type_hints` would do so for each method, which slows the import."""
+    return eval(annotation, vars(sys.modules[module])) or NoneType
+
+
+def _detach(call: Any, module: str) -> None:
     """Make `call` look synchronous to tools that follow `__wrapped__`. `Mock(spec=…)` would return coroutines."""
-    signature, hints = inspect.signature(call), get_type_hints(call)
+    signature = inspect.signature(call)
+    hints = {name: _evaluated(module, text) for name, text in call.__wrapped__.__annotations__.items()}
     if get_origin(hints["return"]) is AsyncIterator:
         hints["return"] = GenericAlias(Iterator, get_args(hints["return"]))
     call.__signature__ = signature.replace(return_annotation=signature.return_annotation.removeprefix("Async"))

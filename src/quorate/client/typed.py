@@ -10,7 +10,6 @@ fit would fail every later read.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import is_dataclass
 from functools import lru_cache, partial
 from typing import Any, Final, get_args, get_origin, get_type_hints, is_typeddict
 
@@ -49,7 +48,7 @@ class TypedCodec:
         self._kind = kind
         self._name = kind.__name__ if isinstance(kind, type) else repr(kind)
         self._is_record = isinstance(kind, type) and (
-            is_dataclass(kind) or issubclass(kind, msgspec.Struct) or hasattr(kind, "__pydantic_validator__")
+            _is_dataclass(kind) or issubclass(kind, msgspec.Struct) or hasattr(kind, "__pydantic_validator__")
         )
         self._adapter: Any = None
         self._dump: Callable[[Any], bytes]
@@ -103,6 +102,10 @@ class TypedCodec:
 _typed_codec: Final = lru_cache(_TYPES_KEPT_MAX)(TypedCodec)
 
 
+def _is_dataclass(kind: Any) -> bool:
+    return hasattr(kind, "__dataclass_fields__")  # `dataclasses` is slow to import.
+
+
 def _uses_pydantic(kind: Any, seen: list[Any]) -> bool:
     """True if `kind` is a Pydantic class, or a container, dataclass or `TypedDict` that holds one."""
     if hasattr(kind, "__pydantic_validator__"):
@@ -110,5 +113,5 @@ def _uses_pydantic(kind: Any, seen: list[Any]) -> bool:
     if any(kind is other for other in seen):
         return False
     seen.append(kind)
-    fields = get_type_hints(kind).values() if is_dataclass(kind) or is_typeddict(kind) else ()
+    fields = get_type_hints(kind).values() if _is_dataclass(kind) or is_typeddict(kind) else ()
     return any(_uses_pydantic(part, seen) for part in (*get_args(kind), *fields))

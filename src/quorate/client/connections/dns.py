@@ -18,7 +18,7 @@ Address = tuple[socket.AddressFamily, tuple[Any, ...]]
 """An address family, and the address in the form that `socket.connect` takes."""
 
 
-def addresses_of(host: str, port: int, flags: int = 0) -> list[Address]:
+def addresses_of(host: str | bytes, port: int, flags: int = 0) -> list[Address]:
     """Resolve `host` to all its addresses, the preferred one first. Raises `OSError` or `UnicodeError`."""
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)
     return list(dict.fromkeys((family, address) for family, _, _, _, address in found))
@@ -27,7 +27,8 @@ def addresses_of(host: str, port: int, flags: int = 0) -> list[Address]:
 def numeric(host: str, port: int) -> list[Address]:
     """Return the address of `host` without a lookup if it is an IP address, or an empty list if it is a name."""
     try:
-        return addresses_of(host, port, socket.AI_NUMERICHOST)
+        # As text, the host would make Python import its codec for international names.
+        return addresses_of(host.encode("ascii"), port, socket.AI_NUMERICHOST)
     except (OSError, UnicodeError):
         return []
 
