@@ -202,7 +202,9 @@ groups:
           summary: "Region {{ $labels.region }} is {{ $value | humanizeDuration }} behind another one"
 
       - alert: QuorateReplicasNotCompared
-        expr: quorate_anti_entropy_age_seconds > 3600
+        expr: |
+          quorate_anti_entropy_age_seconds > 3600
+            or quorate_uptime_seconds > 3600 and min_over_time(quorate_anti_entropy_partitions_uncompared[1h]) > 0
         for: 30m
         labels:
           severity: warning
@@ -222,11 +224,15 @@ groups:
         expr: |
           quorate_transfer_partitions_left > 0
             and changes(quorate_transfer_partitions_left[15m]) == 0
+          or max by (job) (quorate_change_in_progress) == 1
+            unless on (job) (quorate_transfer_partitions_left > 0 or changes(quorate_ring_version[15m]) > 0)
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has received nothing for the current change in 30 minutes"
+          summary: >-
+            {{ with $labels.instance }}{{ . }} has received nothing for the current change in 30 minutes
+            {{- else }}A change of members or buckets waits for a node{{ end }}
 
       - alert: QuorateRingsDiffer
         expr: max by (job) (quorate_ring_version) - min by (job) (quorate_ring_version) > 0

@@ -124,6 +124,11 @@ def _peers(facts: Facts) -> Iterable[Sample]:
     return [((name,), float(peer["state"] == "up")) for name, peer in facts.report["peers"].items()]
 
 
+def _partitions_uncompared(facts: Facts) -> float:
+    progress = facts.report["anti_entropy"]
+    return float(progress.get("partitions", 0) - progress.get("compared", 0))
+
+
 def _trees_being_built(facts: Facts) -> float:
     return float(facts.report["trees"]["partitions"] - facts.report["trees"]["ready"])
 
@@ -242,6 +247,8 @@ SERIES: tuple[Series, ...] = (
     _gauge("quorate_anti_entropy_age_seconds",
            "Age of the least recent comparison of any partition; absent until all were compared.",
            lambda facts: facts.report["anti_entropy"]["all_compared_within_s"]),
+    _gauge("quorate_anti_entropy_partitions_uncompared", "Partitions that were not compared since this node started.",
+           _partitions_uncompared),
     _gauge("quorate_trees_being_built", "Hash trees that are still being built.", _trees_being_built),
     _gauge("quorate_damaged_records", "Records with a wrong checksum that are not restored yet.",
            lambda facts: facts.report["trees"]["damaged_records"]),
@@ -274,6 +281,8 @@ SERIES: tuple[Series, ...] = (
            ("peer",)),
     _reported("quorate_partitions_being_filled", "partitions_being_filled",
               "Partitions whose copy on this node is incomplete."),
+    _gauge("quorate_change_in_progress", "1 while a change of members or buckets runs or waits.",
+           lambda facts: float(facts.report.get("change_in_progress", False))),
     _gauge("quorate_transfer_partitions_left", "Partitions still to be received for the current change.",
            lambda facts: facts.report["transfer"].get("partitions_left", 0)),
     _gauge("quorate_transfer_received_bytes", "Data received for the current change.",

@@ -113,6 +113,34 @@ tests:
           - exp_labels: {severity: warning, job: quorate, instance: b}
             exp_annotations: {summary: b has received nothing for the current change in 30 minutes}
 
+  - name: A change moves on for ten minutes, and then waits for a node that is down.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_change_in_progress{job="quorate", instance="a"}', values: 1x50}
+      - {series: 'quorate_ring_version{job="quorate", instance="a"}', values: 2x9 3x40}
+      - {series: 'quorate_transfer_partitions_left{job="quorate", instance="a"}', values: 0x50}
+    alert_rule_test:
+      - {alertname: QuorateChangeStuck, eval_time: 30m, exp_alerts: []}
+      - alertname: QuorateChangeStuck
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate}
+            exp_annotations: {summary: A change of members or buckets waits for a node}
+
+  - name: Node a has never compared some partitions since its start, and node b has.
+    interval: 5m
+    input_series:
+      - {series: 'quorate_uptime_seconds{job="quorate", instance="a"}', values: 0+300x24}
+      - {series: 'quorate_uptime_seconds{job="quorate", instance="b"}', values: 0+300x24}
+      - {series: 'quorate_anti_entropy_partitions_uncompared{job="quorate", instance="a"}', values: 16x24}
+      - {series: 'quorate_anti_entropy_partitions_uncompared{job="quorate", instance="b"}', values: 16 0x23}
+    alert_rule_test:
+      - alertname: QuorateReplicasNotCompared
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: a}
+            exp_annotations: {summary: Some replicas on a were not compared for 2h 0m 0s}
+
   - name: Node a falls behind with removals, and node b catches up.
     interval: 1m
     input_series:

@@ -5,13 +5,15 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from quorate.cli.output.regions import regions_behind
+from quorate.cli.output.regions import regions_behind, small_regions
 from quorate.cli.output.tables import duration_text, names_text
 
 BACKLOG_SHOWN_MIN = 1_000
 """The smallest backlog of tombstones that is reported. A small one is normal whenever replicas differ."""
 BACKUP_OVERDUE_S = 26 * 3_600
 """A daily backup is overdue at this age. The alert in deploy/alerts.yaml has the same limit."""
+DISK_LOW_FRACTION = 0.1
+COMPARISON_OVERDUE_S = 3_600
 Document = dict[str, Any]
 
 
@@ -30,8 +32,7 @@ def problems_of(document: Document) -> list[str]:
             states.setdefault((report["state"], report["reason"]), []).append(name)
         if opinion is not None and opinion["state"] != "up":
             seen.setdefault((opinion["state"], opinion["reason"]), []).append(name)
-        if report.get("store_damage"):
-            others.append(f"{name}: {report['store_damage']}")
+        others += _store_problems(name, report)
         if report.get("partial_transactions") and report["partial_transactions"] not in others:
             others.append(report["partial_transactions"])
         if report.get("partitions_being_filled"):
@@ -49,7 +50,8 @@ def problems_of(document: Document) -> list[str]:
     if (age_s := backup_age_s(document) or 0) > BACKUP_OVERDUE_S:
         lines.append(f"The last good backup is {duration_text(age_s)} old. Check the job that runs `quorate backup`.")
     lines += [f"{seen_by} sees {names_text(names)} as {state}: {reason}" for (state, reason), names in seen.items()]
-    return lines + others + _failing_tasks(reports) + regions_behind(document) + _backlog(reports) + _awaited(document)
+    regions = small_regions(document) + regions_behind(document)
+    return lines + others + _failing_tasks(reports) + regions + _backlog(reports) + _awaited(document)
 
 
 def backup_age_s(document: Document) -> float | None:
@@ -78,6 +80,17 @@ def warning_text(warning: Document) -> str:
 def is_refused(warning: Document) -> bool:
     """True if the warning means that the bucket refuses all requests until an operator acts."""
     return bool(warning.get("refused"))
+
+
+def _store_problems(name: str, report: Document) -> list[str]:
+    lines = [f"{name}: {report['store_damage']}"] if report.get("store_damage") else []
+    if damaged := report.get("trees", {}).get("damaged_records"):
+        lines.append(f"{name} has damaged records that are not restored yet: {damaged:,}. Run `quorate repair`.")
+    if (free := report.get("disk_free_fraction", 1)) < DISK_LOW_FRACTION and report.get("state") == "up":
+        lines.append(f"The disk of {name} has {free:.0%} free. Free some space, or add a node.")
+    if (age_s := report.get("anti_entropy", {}).get("all_compared_within_s") or 0) > COMPARISON_OVERDUE_S:
+        lines.append(f"Some replicas on {name} were not compared for {duration_text(age_s)}. Run `quorate repair`.")
+    return lines
 
 
 def _failing_tasks(reports: dict[str, Document]) -> list[str]:

@@ -44,6 +44,16 @@ def regions_behind(document: Document) -> list[str]:
     ]
 
 
+def small_regions(document: Document) -> list[str]:
+    """Return a warning line for each region that has too few nodes to store the data."""
+    return [
+        f"{shown_region(one['region'])} stores no bucket with the defaults: it has {one['nodes']} of the"
+        f" {one['nodes_needed']} nodes that this needs. Add nodes there."
+        for one in document.get("regions", [])
+        if "nodes_needed" in one
+    ]
+
+
 def delay_text(delay_ms: float) -> str:
     if delay_ms >= 1_000:
         return f"{delay_ms / 1_000:.1f} s"

@@ -4,6 +4,8 @@ import { byId, counted, duration, h, prose, show, sum } from "./dom.js";
 
 const DISK_LOW = 0.1;
 const REGION_LATE_S = 30;
+const COMPARISON_LATE_S = 3600;
+const BACKLOG_SHOWN_MIN = 1000;
 const BACKUP_LATE_S = 26 * 3600;
 let drawn = "";
 
@@ -25,6 +27,12 @@ export function judge(cluster, transfers, { defaults, buckets }, isLocal) {
       level: "info",
       text: "This cluster runs on one host.",
       advice: "That suits development. In production, use three hosts, so that data survives the loss of one.",
+    });
+  else if (!lastBackupS(cluster))
+    findings.push({
+      level: "info",
+      text: "The cluster has never had a good backup.",
+      advice: "Schedule `quorate backup`.",
     });
   const all = [{ bucket: null, properties: defaults }, ...buckets];
   // Replicas are on different hosts where there are enough, so the workers of one host count once.
@@ -97,6 +105,11 @@ function ofNodes(cluster, down) {
       add("info", `${cluster.seen_by} sees ${name} as ${opinion.state}: ${opinion.reason}.`);
     if (report.partial_transactions) add("error", `${name}: ${report.partial_transactions}.`);
     if (report.store_damage) add("warning", `${name}: ${report.store_damage}`);
+    const damaged = report.trees?.damaged_records;
+    if (damaged) add("warning", `${name} has ${counted(damaged, "damaged record")}.`, "Run `quorate repair`.");
+    const comparedS = report.anti_entropy?.all_compared_within_s;
+    if (comparedS > COMPARISON_LATE_S)
+      add("warning", `Some replicas on ${name} were not compared for ${duration(comparedS)}.`, "Run `quorate repair`.");
     const failing = (report.tasks ?? []).filter((task) => task.state === "failing");
     if (failing.length)
       add(
@@ -144,12 +157,16 @@ function ofCluster(cluster, transfers) {
   const awaited = [...new Set(reports.flatMap((report) => report.sweep?.waits_for ?? []))];
   if (awaited.length)
     add("info", `Deleted and expired data keeps its space until ${awaited.join(", ")} can be reached.`);
-  for (const { region, behind } of cluster.regions ?? []) {
+  for (const { region, behind, nodes_needed: needed } of cluster.regions ?? []) {
+    if (needed) add("warning", `${region} stores no bucket with the defaults.`, `It needs ${needed} nodes.`);
     for (const [other, lag] of Object.entries(behind)) {
       if (lag.hints && lag.hints_s >= REGION_LATE_S)
         add("warning", `${region} is ${duration(lag.hints_s)} behind ${other}.`, "Check the link between the regions.");
     }
   }
+  const backlog = sum(reports.map((report) => report.sweep?.backlog ?? 0));
+  if (backlog >= BACKLOG_SHOWN_MIN)
+    add("warning", `About ${counted(backlog, "deleted or expired key")} are overdue for removal.`);
   const backupAgeS = Date.now() / 1000 - lastBackupS(cluster);
   if (lastBackupS(cluster) && backupAgeS > BACKUP_LATE_S)
     add(

@@ -14,6 +14,7 @@ from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.dynamo.gossip.answers import Answers, GatherOperation, answers, serve
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.messages import Read, ReadReply
+from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Record, decode_record
 from quorate.interface.store import Admin
@@ -119,6 +120,7 @@ class Inspection(Component):
             "anti_entropy": self._anti_entropy(),
             "sweep": self._sweep(),
             "transfer": self._transfer(),
+            "change_in_progress": self._view.ring.transition is not None,
             "data_bytes": self._ports.engine.data_bytes(),
             "requests_in_flight_max": self._load.concurrency.limit,
             "clients_held_bytes": self._load.memory.held_bytes + self._load.memory.reading_bytes,
@@ -180,7 +182,8 @@ class Inspection(Component):
             else:
                 report = {"state": "unreachable", "reason": "no connection"}
             members.append({**msgspec.to_builtins(member), "tokens": tokens[member.number], "report": report})
-        regions = regions_document(ring.members, {member["name"]: member["report"] for member in members})
+        by_name = {member["name"]: member["report"] for member in members}
+        regions = regions_document(ring.members, by_name, self._view.bucket(DEFAULTS).properties)
         document = {
             "cluster_id": ring.cluster_id,
             "ring_version": ring.version,

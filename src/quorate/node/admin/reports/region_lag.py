@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from quorate.base.members import Member
+from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.metadata.placement.regions import members_by_region
 from quorate.node.common.context import NodeContext
 
@@ -39,16 +40,22 @@ def _median(delays_ms: list[float]) -> float | None:
     return round(sorted(delays_ms)[len(delays_ms) // 2], 1) if delays_ms else None
 
 
-def regions_document(members: list[Member], reports: dict[str, Document]) -> list[Document]:
-    """Summarise the members' reports by region: nodes, nodes that are up, and lag. Empty if there is one region."""
+def regions_document(members: list[Member], reports: dict[str, Document], defaults: BucketProperties) -> list[Document]:
+    """Summarise the members' reports by region: nodes, nodes that are up, and lag. Empty if there is one region.
+
+    A region that is too small to store buckets with the `defaults` has `nodes_needed`.
+    """
     regions = members_by_region(members)
     if len(regions) == 1:
         return []
+    wanted = defaults.regions.split(",") if defaults.regions else list(regions)
+    large = [region for region in wanted if len(regions.get(region, ())) >= defaults.n]
     return [
         {
             "region": region,
             "nodes": len(found),
             "up": sum(reports[member.name]["state"] == "up" for member in found),
+            **({"nodes_needed": defaults.n} if large and region in wanted and region not in large else {}),
             "behind": {
                 other: _together([reports[member.name].get("regions", {}).get(region) for member in senders])
                 for other, senders in regions.items()

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from quorate.cli.inspection.problems import problems_of
 from tests.unit.small_cluster import SmallCluster
 
 EU, US, AP = (1, 4, 7), (2, 5, 8), (3, 6, 9)
@@ -31,6 +32,14 @@ def with_distant_region() -> SmallCluster:
     cluster.heal()
     cluster.world.run(5_000)
     return cluster
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(("nodes", "warnings"), [(5, 1), (6, 0)])
+def test_status_warns_of_a_region_that_is_too_small_to_store_data(nodes: int, warnings: int) -> None:
+    cluster = SmallCluster(nodes, regions=["eu", "us"])
+    problems = problems_of(cluster.call(cluster.nodes[1].status).document)
+    assert [line.split()[0] for line in problems if "Add nodes" in line] == ["us"] * warnings
 
 
 @pytest.mark.extended

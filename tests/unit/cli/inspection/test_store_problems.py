@@ -1,0 +1,32 @@
+"""`quorate status` reports the problems of a node that is up."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.cli.inspection.problems import problems_of
+
+HEALTHY = {
+    "state": "up",
+    "disk_free_fraction": 0.5,
+    "trees": {"damaged_records": 0},
+    "anti_entropy": {"all_compared_within_s": None},
+}
+
+
+def lines(report):
+    return problems_of({"seen_by": "n1", "members": [{"name": "n1", "report": report}]})
+
+
+@pytest.mark.parametrize(
+    "problem",
+    [
+        {"disk_free_fraction": 0.05},
+        {"trees": {"damaged_records": 3}},
+        {"anti_entropy": {"all_compared_within_s": 7_200}},
+    ],
+)
+def test_a_problem_of_the_store_gets_one_line_that_names_the_node(problem):
+    assert lines(HEALTHY) == []
+    (line,) = lines(HEALTHY | problem)
+    assert "n1" in line
