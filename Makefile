@@ -177,14 +177,14 @@ instructions: $(TOOLS) compile
 
 # Half an hour on two cores. `make sim FIRST=1 ARGS='--faults wipe,power'` chooses; build/sim.json tells what came of it.
 sim: compile
-	$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs $(SEEDS) --seconds $(SECONDS) --report build/sim.json $(ARGS)
+	$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs $(SEEDS) --seconds $(SECONDS) --faults default,hosts --report build/sim.json $(ARGS)
 
 sim-quick: compile
 	$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 100 --seconds 30 --report build/sim-quick.json $(ARGS)
 
 # Faults on five real processes, a few minutes; some need root, and say so. Reports go to build/.
 trials: compile
-	for trial in kill pause slow reboot restart network disk-full clock transactions; do \
+	for trial in kill pause slow reboot lost-host restart network disk-full clock transactions; do \
 	  $(BIN)/python -m quorate_testing.trials $$trial --json build/trial-$$trial.json $(ARGS) || exit 1; done
 
 # Every port, one after the other: an hour or so. ARGS='--seed 7' repeats a run.
