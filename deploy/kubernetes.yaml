@@ -20,6 +20,8 @@ metadata:
 data:
   # The list is not in the StatefulSet, so that a new number of replicas restarts no pod.
   peers: quorate-0.quorate:7601,quorate-1.quorate:7601,quorate-2.quorate:7601
+  quorate.toml: |
+    log_format = "json"
 ---
 apiVersion: v1
 kind: Service
@@ -67,6 +69,8 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: quorate}
+      # New settings restart the pods.
+      annotations: {checksum/settings: "106e133266ebcf0b718de87e3b3cece1e6c9b3f239cdfc95df108e4b5fce1b6e"}
     spec:
       # Losing a machine with two nodes could lose two of a key's three replicas.
       affinity:
@@ -104,7 +108,15 @@ spec:
             - --peer-listen=0.0.0.0:7601
             - --client-listen=0.0.0.0:7401
             - --http-listen=0.0.0.0:7501
-            - --log-format=json
+            - --config=/etc/quorate/quorate.toml
+            - "--http-host=quorate-client"
+            - "--http-host=quorate-client.$(NAMESPACE)"
+            - "--http-host=quorate-client.$(NAMESPACE).svc"
+            - "--http-host=quorate-client.$(NAMESPACE).svc.cluster.local"
+            - "--http-host=quorate"
+            - "--http-host=quorate.$(NAMESPACE)"
+            - "--http-host=quorate.$(NAMESPACE).svc"
+            - "--http-host=quorate.$(NAMESPACE).svc.cluster.local"
           env:
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
@@ -146,10 +158,12 @@ spec:
               memory: 1Gi
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}
+            - {name: settings, mountPath: /etc/quorate}
             - {name: tmp, mountPath: /tmp}
       volumes:
         # `quorate restore` downloads a backup from S3 to this folder.
         - {name: tmp, emptyDir: {}}
+        - {name: settings, configMap: {name: quorate, items: [{key: quorate.toml, path: quorate.toml}]}}
   volumeClaimTemplates:
     - metadata:
         name: data

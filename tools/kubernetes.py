@@ -1,4 +1,4 @@
-"""Generates deploy/kubernetes.yaml from the Helm chart with its default values: `python -m tools.kubernetes`."""
+"""Generates deploy/kubernetes.yaml from the Helm chart without its hooks: `python -m tools.kubernetes`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ HEADER: Final = """\
 
 
 def manifests() -> str:
-    command = ["helm", "template", "quorate", str(DEPLOY / "helm")]
+    command = ["helm", "template", "quorate", str(DEPLOY / "helm"), "--set=plainRollout=true"]
     rendered = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
     return HEADER + re.sub(r"^(# Source: .*)?\n", "", rendered, flags=re.MULTILINE)
 

@@ -22,7 +22,7 @@ jobs:
       - uses: actions/setup-python@v6
         with: {python-version: "3.11"}
       - uses: mamba-org/setup-micromamba@v2
-      - run: .ci/install-programs build/bin
+      - run: .ci/install-programs build/bin kubernetes
       - if: matrix.target == 'foreign'
         run: sudo apt-get install --yes --no-install-recommends ruby-sidekiq
       - run: PATH="$PWD/build/bin:$PATH" make ${{ matrix.target }}

@@ -2,4 +2,4 @@ apiVersion: v2
 name: quorate
 description: A Quorate cluster, with TLS, users, backups and monitoring
 type: application
-version: 0.1.0
+version: 0.2.0

@@ -5,8 +5,11 @@ image: quorate
 imagePullSecrets: []
 
 # The number of nodes, at least 3. Each needs its own machine.
-# After you raise it, run `quorate join` for the new pods. Before you lower it, run `quorate leave`.
+# New pods join the cluster automatically. Before you lower it, run `quorate leave` for the last pods.
 replicas: 3
+
+# Fit all pods on one small machine, as in kind or minikube. Losing that machine loses the data.
+singleMachine: false
 
 # The Secret with QUORATE_SECRET and QUORATE_PASSWORD. Default: the name of the release.
 secret: ""
@@ -21,7 +24,13 @@ asRedis: false
 # Set it at the first installation. It needs Kubernetes 1.35, which gives each pod the zone label of its machine.
 zones: false
 
+# Settings of every node: see docs/reference/configuration.md. A change restarts the pods.
+# The chart itself sets names, addresses, secrets and the certificate for clients.
+#   {cache_bytes_max: 536870912, request_timeout_ms: 2000, http_hosts: [quorate.example.com]}
+settings: {}
+
 storage:
+  # To grow the volumes later, see docs/operate/containers.md.
   size: 20Gi
   # Default: the cluster's default storage class.
   className: ""
@@ -44,6 +53,9 @@ backup:
   schedule: "0 3 * * *"
   keep: 7
 
+# The nodes' service account, if a cloud role gives them access to S3.
+serviceAccountName: ""
+
 podMonitor:
   # The Secret with the `username` and `password` of a user for the Prometheus Operator. Default: no PodMonitor.
   secret: ""
@@ -53,11 +65,21 @@ podMonitor:
 # The type of the Service RELEASE-client, which sends clients to ready nodes only.
 serviceType: ClusterIP
 
+# After each change, a job joins new pods and restarts outdated ones, each only while all others are ready.
+# Set this where Helm's hooks do not run, or may not create a Role. You must then run `quorate join` yourself, and
+# Kubernetes restarts pods even while another one is down.
+plainRollout: false
+
 resources:
-  requests: {cpu: 500m, memory: 1Gi}
+  # Default: 500m and 1Gi, or with singleMachine 100m and 256Mi.
+  requests: {}
   limits: {memory: 2Gi}
 nodeSelector: {}
 tolerations: []
 
 # Further options of `quorate start`.
 extraArgs: []
+# For nodes and jobs, in the format of Kubernetes. Settings such as tls_client_ca can name files in these volumes.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []

@@ -3,27 +3,21 @@
 from __future__ import annotations
 
 import json
-import re
-import subprocess
-import urllib.request
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.certificates import Authority
-from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S
-from tests.forked import Forked, run_forked
-from tests.free_ports import free_ports
+from tests.conftest import EVENT_TIMEOUT_S
+from tests.integration.pods import PODS, Pods
 from tests.integration.s3_server import S3Server
 from tests.settled import eventually
-from tests.unit.repository.manifests import ALL_FEATURES, CHART, SECRETS, Container, Manifests, helm
+from tests.unit.repository.manifests import ALL_FEATURES, CHART, SECRETS, Container, Manifests, configured, helm
 from tools import kubernetes
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("helm")]
-PODS = 5
 
 
 def rendered(secrets: Any = SECRETS, **values: Any) -> Manifests:
@@ -47,6 +41,42 @@ def test_values_that_cannot_work_are_refused(values: dict[str, Any]) -> None:
     assert next(iter(values)).rstrip("s") in helm("template", "quorate", **values).stderr
 
 
+@pytest.mark.parametrize(
+    ("values", "named"),
+    [
+        ({"replica": 5}, "replica"),
+        ({"asRedis": "false"}, "asRedis"),
+        ({"conflicts": "lwww"}, "conflicts"),
+        ({"storage": {"size": "20GB"}}, "size"),
+        ({"backup": {"kep": 3}}, "kep"),
+        ({"users": [{"name": "ann", "secret": "ann", "write": "carts"}]}, "write"),
+        ({"settings": {"log_levl": "debug"}}, "log_levl"),
+        ({"settings": {"cache_bytes_max": "1Gi"}}, "cache_bytes_max"),
+        ({"settings": {"transfer_percent": 500}}, "transfer_percent"),
+        ({"settings": {"password": "in the clear"}}, "password"),
+    ],
+)
+def test_the_schema_names_a_mistyped_value(values: dict[str, Any], named: str) -> None:
+    done = helm("template", "quorate", **values)
+    assert done.returncode and named in done.stderr
+
+
+def test_settings_reach_the_node_and_restart_its_pod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    settings = ALL_FEATURES["settings"] | {"log_format": "text", "sentinel_name": 'a"b', "value_bytes_max": 1 << 24}
+    manifests = rendered(settings=settings)
+    found = configured(manifests.node(0).with_settings_in(tmp_path / "quorate.toml"), monkeypatch)
+    hosts = {*settings.pop("http_hosts"), "quorate-client", "quorate-client.shop.svc.cluster.local"}
+    assert hosts <= set(found.http_hosts)
+    assert {name: getattr(found, name) for name in settings} == settings
+    assert manifests.node_template["metadata"] != rendered().node_template["metadata"]
+
+
+def test_values_that_an_older_chart_lacked_may_be_absent() -> None:
+    """`helm upgrade --reuse-values` does not add the new chart's defaults."""
+    newer = ("settings", "singleMachine", "plainRollout", "serviceAccountName", "extraEnv", "extraVolumes")
+    assert rendered(**dict.fromkeys(newer), extraVolumeMounts=None).objects == rendered().objects
+
+
 def test_as_redis_becomes_the_flag() -> None:
     assert ["--as-redis" in helm("template", "quorate", asRedis=on).stdout for on in (True, False)] == [True, False]
 
@@ -57,51 +87,6 @@ def test_scaling_restarts_no_pod_and_clients_reach_only_ready_nodes() -> None:
     service = three.objects["Service", "quorate-client"]["spec"]
     assert service["selector"] == three.node_template["metadata"]["labels"]
     assert not service.get("publishNotReadyAddresses")
-
-
-class Pods:
-    """Runs containers as processes. Each pod's name becomes 127.0.0.1, with ports of its own."""
-
-    def __init__(self, path: Path, stack: ExitStack) -> None:
-        self._path, self._stack = path, stack
-        ports = iter(free_ports(3 * PODS))
-        self._ports = {(str(pod), port): next(ports) for pod in range(PODS) for port in ("7401", "7501", "7601")}
-        (path / "tls").mkdir()
-        self._authority = Authority(path / "tls" / "ca.crt")
-        self._authority.issue(path / "tls" / "tls.crt", "127.0.0.1")
-        (path / "tls" / "tls.key").symlink_to("tls.crt")
-
-    def start(self, manifests: Manifests, ordinal: int) -> Forked:
-        with (self._path / f"{ordinal}.log").open("ab+") as log:
-            process = Forked(*self._local(manifests.node(ordinal), ordinal), (log.fileno(),) * 3, daemon=True)
-        self._stack.callback(process.wait, EVENT_TIMEOUT_S)
-        self._stack.callback(process.send_signal, 9)
-        return process
-
-    def run(self, container: Container, *arguments: str) -> subprocess.CompletedProcess[bytes]:
-        """Run the container's own command, or else `arguments` as `kubectl exec` would."""
-        own, environment = self._local(container, 0)
-        return run_forked(arguments or own, environment, b"", EVENT_TIMEOUT_S)
-
-    def passes(self, manifests: Manifests, ordinal: int, probe: str) -> bool:
-        get = manifests.node_template["spec"]["containers"][0][probe]["httpGet"]
-        url = f"{get['scheme'].lower()}://127.0.0.1:{self._ports[str(ordinal), '7501']}{get['path']}"
-        with suppress(OSError), urllib.request.urlopen(url, timeout=5, context=self._authority.context()):
-            return True
-        return False
-
-    def _local(self, container: Container, ordinal: int) -> tuple[list[str], dict[str, str]]:
-        def local(text: str) -> str:
-            text = text.replace("0.0.0.0:", f"quorate-{ordinal}.quorate:")
-            text = re.sub(r"quorate-(\d)\.quorate(?:\.shop\.svc)?:(\d+)", address, text)
-            return text.replace("/var/lib/quorate", f"{self._path}/{ordinal}").replace("/tls/", f"{self._path}/tls/")
-
-        def address(match: re.Match[str]) -> str:
-            return f"127.0.0.1:{self._ports[match[1], match[2]]}"
-
-        inherited = {name: value for name, value in ENVIRONMENT.items() if not name.startswith("AWS_")}
-        own = {name: local(value) for name, value in container.environment.items()}
-        return list(map(local, container.arguments)), inherited | own
 
 
 @pytest.fixture
@@ -127,11 +112,14 @@ def test_a_cluster_with_all_features_starts_backs_up_and_scales(s3: S3Server, tm
             return done.stdout
 
         def wait_for(probe: str, *ordinals: int) -> None:
-            eventually(f"pods {ordinals} pass {probe}", lambda: all(pods.passes(five, one, probe) for one in ordinals))
+            eventually(
+                f"pods {ordinals} pass {probe}",
+                lambda: all(pods.passes(five.node_template, one, probe) for one in ordinals),
+            )
 
         shell = three.node(0)
         for ordinal in range(3):
-            pods.start(three, ordinal)
+            pods.start(three.node(ordinal), ordinal)
         wait_for("readinessProbe", 0, 1, 2)
         for name in ("quorate-user-0", "quorate-user-1", "quorate-user-0"):  # Each upgrade runs the jobs again.
             output(three.job("Job", name))
@@ -140,10 +128,12 @@ def test_a_cluster_with_all_features_starts_backs_up_and_scales(s3: S3Server, tm
         assert pods.run(shell, "put", "prices", "milk", "1", *shop).returncode != 0
         output(three.job("CronJob", "quorate-backup"))
         output(shell, "backup", "verify", ALL_FEATURES["backup"]["url"])
+        output(shell, "restore", ALL_FEATURES["backup"]["url"], "--bucket=carts", "--as=restored")
+        assert output(shell, "get", "restored", "alice") == b"milk"
 
-        added = [pods.start(five, ordinal) for ordinal in (3, 4)]
+        added = [pods.start(five.node(ordinal), ordinal) for ordinal in (3, 4)]
         wait_for("startupProbe", 3, 4)
-        assert not pods.passes(five, 3, "readinessProbe")
+        assert not pods.passes(five.node_template, 3, "readinessProbe")
         eventually("both are waiting", lambda: all(b"quorate-%d" % one in output(shell, "members") for one in (3, 4)))
         output(shell, "join", "quorate-3", "quorate-4", "--yes")
         wait_for("readinessProbe", 3, 4)

@@ -1,90 +1,142 @@
-"""deploy/kubernetes.yaml is accepted by a real API server, also in a namespace with the strictest rules for pods.
+"""The Helm chart and deploy/kubernetes.yaml on a real control plane, in a namespace with the strictest rules for pods.
 
-Conda-forge has the programs in the packages kubernetes-server, kubernetes-client and etcd.
+`.ci/install-programs FOLDER kubernetes` installs the programs.
 """
 
 from __future__ import annotations
 
-import shutil
+import http.client
+import json
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import Final
+from typing import Any
 
 import pytest
 
-from tests.free_ports import free_ports
-from tests.unit.repository.manifests import ALL_FEATURES, helm
+from tests.integration.kubernetes import IN_NAMESPACE, PROGRAMS, Kubelet, Kubernetes
+from tests.settled import eventually
+from tests.unit.repository.manifests import ALL_FEATURES, CHART, NAMESPACE, SECRETS, helm
 
-MANIFESTS: Final = Path(__file__).parents[2] / "deploy" / "kubernetes.yaml"
-PROGRAMS: Final = ("etcd", "kube-apiserver", "kubectl", "openssl")
-START_S: Final = 90
-
-missing = [program for program in PROGRAMS if not shutil.which(program)]
-pytestmark = [
-    pytest.mark.integration,
-    pytest.mark.skipif(bool(missing), reason=f"not installed: {', '.join(missing)}"),
-]
-
-Kubectl = Callable[..., "subprocess.CompletedProcess[str]"]
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.needs(*PROGRAMS), pytest.mark.timeout(900)]
+VALUES = {"singleMachine": True, "storage": {"className": "disks"}}
+SETTINGS = {"partitions": 16, "request_timeout_ms": 10_000}
 
 
 @pytest.fixture
-def kubectl(tmp_path: Path) -> Iterator[Kubectl]:
-    """Runs kubectl with a new API server that has no nodes."""
-    clients, peers, api = (f"127.0.0.1:{port}" for port in free_ports(3))
-    subprocess.run(["openssl", "genrsa", "-out", "key", "2048"], cwd=tmp_path, capture_output=True, check=True)
-    (tmp_path / "tokens").write_text("token,admin,admin,system:masters\n")
-    etcd = [
-        *(
-            "etcd",
-            "--data-dir=etcd",
-            f"--listen-client-urls=http://{clients}",
-            f"--advertise-client-urls=http://{clients}",
-        ),
-        *(f"--listen-peer-urls=http://{peers}", f"--initial-advertise-peer-urls=http://{peers}"),
-        f"--initial-cluster=default=http://{peers}",
-    ]
-    server = [
-        *("kube-apiserver", f"--etcd-servers=http://{clients}", "--service-account-issuer=https://localhost"),
-        *("--service-account-key-file=key", "--service-account-signing-key-file=key", "--token-auth-file=tokens"),
-        *("--bind-address=127.0.0.1", f"--secure-port={api.partition(':')[2]}", "--cert-dir=certificates"),
-        *("--service-cluster-ip-range=10.0.0.0/24", "--disable-admission-plugins=ServiceAccount"),
-    ]
-
-    def run(*arguments: str) -> subprocess.CompletedProcess[str]:
-        access = [f"--server=https://{api}", "--insecure-skip-tls-verify", "--token=token"]
-        return subprocess.run(["kubectl", *access, *arguments], capture_output=True, text=True, check=False)
-
-    with (tmp_path / "log").open("w") as log:
-        started = [subprocess.Popen(command, cwd=tmp_path, stdout=log, stderr=log) for command in (etcd, server)]
-        try:
-            deadline = time.monotonic() + START_S
-            while run("get", "--raw=/readyz").returncode:
-                assert time.monotonic() < deadline, (tmp_path / "log").read_text()[-2000:]
-                time.sleep(0.5)
-            yield run
-        finally:
-            for process in reversed(started):
-                process.kill()
-                process.wait()
+def stack() -> Iterator[ExitStack]:
+    with ExitStack() as found:
+        yield found
 
 
-def test_kubernetes_accepts_the_manifests(kubectl: Kubectl) -> None:
-    assert kubectl("create", "namespace", "shop").returncode == 0
-    strict = "pod-security.kubernetes.io/warn=restricted"
-    assert kubectl("label", "namespace", "shop", strict).returncode == 0
-    applied = kubectl("apply", "--namespace=shop", "--dry-run=server", "--validate=strict", f"--filename={MANIFESTS}")
-    assert (applied.returncode, applied.stderr) == (0, "")
-    assert len(applied.stdout.splitlines()) == 5
+@pytest.fixture
+def kubernetes(tmp_path: Path, stack: ExitStack) -> Kubernetes:
+    return Kubernetes(tmp_path, stack)
 
 
-@pytest.mark.needs("helm")
-def test_kubernetes_accepts_the_chart_with_all_features(kubectl: Kubectl, tmp_path: Path) -> None:
+class Release:
+    """The release `quorate`, as its operator uses it."""
+
+    def __init__(self, kubernetes: Kubernetes, stack: ExitStack) -> None:
+        self.kubernetes = kubernetes
+        kubernetes.start_controllers()
+        secret = {"metadata": {"name": "quorate"}, "stringData": SECRETS["quorate"]}
+        kubernetes.call("POST", f"{IN_NAMESPACE}/secrets", secret)
+        self.kubelet = Kubelet(kubernetes, stack)
+        self._values: dict[str, Any] = {**VALUES, "settings": SETTINGS}
+
+    def attempt(self, **changes: Any) -> subprocess.CompletedProcess[str]:
+        options = ("--install", "--wait", "--timeout=5m", f"--kubeconfig={self.kubernetes.config}")
+        return helm("upgrade", "quorate", *options, **(self._values | changes))
+
+    def apply(self, **changes: Any) -> None:
+        done = self.attempt(**changes)
+        assert done.returncode == 0, (done.stderr, self.kubelet.job_log())
+        self._values |= changes
+
+    def exec(self, *arguments: str) -> bytes:
+        pod = self.kubernetes.call("GET", f"{IN_NAMESPACE}/pods/quorate-0")
+        done = self.kubelet.pods.run(self.kubelet.manifests().container(pod, "quorate-0", ""), *arguments)
+        assert done.returncode == 0, (done.stdout, done.stderr)
+        return done.stdout
+
+    def members(self) -> list[str]:
+        return [one["name"] for one in json.loads(self.exec("members", "--json"))["members"]]
+
+
+@pytest.fixture
+def release(kubernetes: Kubernetes, stack: ExitStack) -> Release:
+    return Release(kubernetes, stack)
+
+
+def test_kubernetes_accepts_the_manifests_and_the_chart_with_all_features(kubernetes: Kubernetes) -> None:
     """Except the PodMonitor, whose kind only the Prometheus Operator defines."""
-    (tmp_path / "all.yaml").write_text(helm("template", "quorate", **{**ALL_FEATURES, "podMonitor": {}}).stdout)
-    assert kubectl("label", "namespace", "default", "pod-security.kubernetes.io/warn=restricted").returncode == 0
-    applied = kubectl("apply", "--dry-run=server", "--validate=strict", f"--filename={tmp_path / 'all.yaml'}")
-    assert (applied.returncode, applied.stderr) == (0, "")
-    assert len(applied.stdout.splitlines()) == 8
+    everything = kubernetes.path / "all.yaml"
+    everything.write_text(helm("template", "quorate", **{**ALL_FEATURES, "podMonitor": {}}).stdout)
+    for file, objects in ((CHART.parent / "kubernetes.yaml", 5), (everything, 13)):
+        applied = kubernetes.kubectl("apply", "--dry-run=server", "--validate=strict", f"--filename={file}")
+        assert (applied.returncode, applied.stderr, len(applied.stdout.splitlines())) == (0, "", objects)
+
+
+def test_a_release_on_one_machine_grows_and_shrinks_without_restarts(release: Release) -> None:
+    release.apply()
+    assert len(release.kubelet.ready) == 3
+    release.exec("put", "carts", "alice", "milk")
+    for host, status in (("quorate-client", 401), (f"quorate-client.{NAMESPACE}.svc:7501", 401), ("other", 421)):
+        with closing(http.client.HTTPConnection(release.kubelet.pods.http_address(0))) as connection:
+            connection.request("GET", "/ui/", headers={"Host": host})
+            assert connection.getresponse().status == status, "401 makes a browser ask for the password"
+
+    release.apply(replicas=5)
+    assert len(release.members()) == len(release.kubelet.ready) == 5
+    assert release.attempt(replicas=3).returncode != 0
+    assert "quorate leave quorate-3 quorate-4" in release.kubelet.job_log()
+
+    claims = ("persistentvolumeclaims", "--selector=app.kubernetes.io/name=quorate")
+    larger = ("--patch", '{"spec":{"resources":{"requests":{"storage":"50Gi"}}}}')
+    names = release.kubernetes.kubectl("get", *claims, "--output=name").stdout.split()
+    assert len(names) == 5 and release.kubernetes.kubectl("patch", *names, *larger).returncode == 0
+    assert release.kubernetes.kubectl("delete", "statefulset", "quorate", "--cascade=orphan").returncode == 0
+    release.apply(storage={"className": "disks", "size": "50Gi"})
+    assert release.kubelet.stops == []
+
+    release.exec("leave", "quorate-3", "quorate-4", "--yes")
+    release.apply(replicas=3)
+    assert len(release.members()) == 3 and release.exec("get", "carts", "alice") == b"milk"
+
+
+def test_an_upgrade_stops_no_pod_while_another_is_down(release: Release) -> None:
+    kubelet = release.kubelet
+    release.apply()
+    release.exec("put", "carts", "alice", "milk")
+    with ThreadPoolExecutor(1) as pool:
+        upgrade = pool.submit(release.apply, settings=SETTINGS | {"log_level": "warning"})
+        eventually("the first pod restarts", lambda: kubelet.stops)
+        kubelet.frozen = {"quorate-0"}
+        eventually("only the failed pod is missing", lambda: "waiting for quorate-0 to" in kubelet.job_log())
+        assert kubelet.stops == [("quorate-2", [])] and not upgrade.done()
+        kubelet.frozen = set()
+        upgrade.result()
+    assert sorted(kubelet.stops) == [(f"quorate-{ordinal}", []) for ordinal in range(3)]
+    assert release.exec("get", "carts", "alice") == b"milk"
+
+
+def test_a_setting_that_crashes_the_node_stops_one_pod_and_can_be_taken_back(release: Release) -> None:
+    release.apply()
+    options = ("--timeout=30s", f"--kubeconfig={release.kubernetes.config}")
+    broken = SETTINGS | {"tls_client_ca": "/missing"}
+    assert helm("upgrade", "quorate", *options, **VALUES, settings=broken).returncode != 0
+    release.apply()
+    assert release.kubelet.stops == [("quorate-2", [])] * 2 and len(release.kubelet.ready) == 3
+
+
+def test_the_job_takes_over_from_the_rolling_update_of_kubernetes(release: Release) -> None:
+    """As after an installation with `plainRollout`, or with a chart that had no job."""
+    release.apply(plainRollout=True)
+    release.apply(plainRollout=False, settings=SETTINGS | {"log_level": "warning"})
+    assert release.kubelet.stops == [(f"quorate-{ordinal}", []) for ordinal in (2, 1, 0)]
+    release.apply(plainRollout=True)
+    strategy = release.kubernetes.kubectl("get", "statefulset", "quorate", "-o=jsonpath={.spec.updateStrategy.type}")
+    assert strategy.stdout == "RollingUpdate"

@@ -1,4 +1,4 @@
-"""Generates the reference pages, the sample configuration and the Grafana dashboard from the code: `make docs`."""
+"""Generates the reference pages, and parts of deploy/, from the code: `make docs`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,17 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from tools.reference import cli, configuration, grafana, http_calls, kv_commands, limits, metrics, redis_commands
+from tools.reference import (
+    chart_schema,
+    cli,
+    configuration,
+    grafana,
+    http_calls,
+    kv_commands,
+    limits,
+    metrics,
+    redis_commands,
+)
 
 ROOT: Final = Path(__file__).parents[2]
 FILES: Final[dict[str, Callable[[], str]]] = {
@@ -18,6 +28,7 @@ FILES: Final[dict[str, Callable[[], str]]] = {
     "docs/reference/metrics.md": metrics.page,
     "docs/reference/limits.md": limits.page,
     "deploy/quorate.toml": configuration.sample,
+    "deploy/helm/values.schema.json": chart_schema.text,
     "deploy/grafana.json": grafana.text,
 }
 """Each generated file, and the function that returns its text."""

@@ -5,7 +5,6 @@
 
 {{/* The settings that nodes and jobs share in a pod. */}}
 {{- define "quorate.pod" -}}
-automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
@@ -48,14 +47,42 @@ securityContext:
 {{- if .Values.tls.secret }}
 - {name: QUORATE_CA, value: /tls/ca.crt}
 {{- end }}
+{{- range .Values.extraEnv }}
+- {{ toJson . }}
+{{- end }}
 {{- end }}
 
-{{/* The pod of a job that runs one `quorate` command. It takes the chart's `root`, the `args`, and further `env`. */}}
+{{/* The nodes' configuration file. JSON writes texts, numbers and booleans as TOML does. */}}
+{{- define "quorate.settings" -}}
+{{- $settings := mergeOverwrite (dict "log_format" "json") (omit (.Values.settings | default dict) "http_hosts") }}
+{{- range $name, $value := $settings }}
+{{ $name }} = {{ toJson $value }}
+{{- end }}
+{{- end }}
+
+{{/*
+The pod of a job. It takes the chart's `root` and the `args` of `quorate`. Optional: another `command`, further `env`,
+and the service `account` with which the job calls Kubernetes.
+*/}}
 {{- define "quorate.job" -}}
+{{- $volumes := .root.Values.extraVolumes | default list }}
+{{- $mounts := .root.Values.extraVolumeMounts | default list }}
+{{- with .root.Values.tls.secret }}
+{{- $secret := dict "secretName" . "items" (list (dict "key" "ca.crt" "path" "ca.crt")) }}
+{{- $volumes = append $volumes (dict "name" "tls" "secret" $secret) }}
+{{- $mounts = append $mounts (dict "name" "tls" "mountPath" "/tls") }}
+{{- end -}}
 restartPolicy: Never
+automountServiceAccountToken: {{ not (empty .account) }}
+{{- with .account }}
+serviceAccountName: {{ . }}
+{{- end }}
 {{ include "quorate.pod" .root }}
 containers:
   - {{ include "quorate.container" .root | indent 4 | trim }}
+    {{- with .command }}
+    command: {{ toJson . }}
+    {{- end }}
     args: {{ toJson .args }}
     env:
       {{- include "quorate.clientEnv" .root | nindent 6 }}
@@ -64,11 +91,6 @@ containers:
       {{- end }}
     resources:
       requests: {cpu: 100m, memory: 128Mi}
-    {{- with .root.Values.tls.secret }}
-    volumeMounts:
-      - {name: tls, mountPath: /tls}
-volumes:
-  - name: tls
-    secret: {secretName: {{ . }}, items: [{key: ca.crt, path: ca.crt}]}
-    {{- end }}
+    volumeMounts: {{ toJson $mounts }}
+volumes: {{ toJson $volumes }}
 {{- end }}

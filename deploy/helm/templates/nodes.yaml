@@ -1,7 +1,14 @@
 {{- $name := .Release.Name }}
 {{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.secret) }}
 {{- if lt (int .Values.replicas) 3 }}
-{{- fail "replicas must be at least 3" }}
+{{- fail "replicas must be at least 3. To run them on one machine, set singleMachine=true" }}
+{{- end }}
+{{- $settings := .Values.settings | default dict }}
+{{- $requests := ternary (dict "cpu" "100m" "memory" "256Mi") (dict "cpu" "500m" "memory" "1Gi") (not (empty .Values.singleMachine)) }}
+{{- $hosts := $settings.http_hosts | default list }}
+{{- range $service := list (printf "%s-client" $name) $name }}
+{{- $long := printf "%s.$(NAMESPACE)" $service }}
+{{- $hosts = concat $hosts (list $service $long (printf "%s.svc" $long) (printf "%s.svc.cluster.local" $long)) }}
 {{- end -}}
 apiVersion: v1
 kind: ConfigMap
@@ -11,6 +18,8 @@ metadata:
 data:
   # The list is not in the StatefulSet, so that a new number of replicas restarts no pod.
   peers: {{ range $pod := until (int .Values.replicas) }}{{ if $pod }},{{ end }}{{ $name }}-{{ $pod }}.{{ $name }}:7601{{ end }}
+  quorate.toml: |
+    {{- include "quorate.settings" . | trim | nindent 4 }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -33,6 +42,10 @@ spec:
   replicas: {{ .Values.replicas }}
   # The first start needs all nodes at the same time. Updates still restart one pod after the other.
   podManagementPolicy: Parallel
+  {{- if not .Values.plainRollout }}
+  # The job in rollout.yaml restarts the pods.
+  updateStrategy: {type: OnDelete}
+  {{- end }}
   # An updated node must stay ready for this long before the next one is restarted.
   minReadySeconds: 10
   selector:
@@ -40,7 +53,10 @@ spec:
   template:
     metadata:
       labels: {{ include "quorate.labels" . }}
+      # New settings restart the pods.
+      annotations: {checksum/settings: {{ include "quorate.settings" . | sha256sum | quote }}}
     spec:
+      {{- if not .Values.singleMachine }}
       # Losing a machine with two nodes could lose two of a key's three replicas.
       affinity:
         podAntiAffinity:
@@ -48,6 +64,7 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {{ include "quorate.labels" . }}
+      {{- end }}
       {{- if .Values.zones }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
@@ -57,6 +74,10 @@ spec:
             matchLabels: {{ include "quorate.labels" . }}
       {{- end }}
       terminationGracePeriodSeconds: 30
+      automountServiceAccountToken: false
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ . }}
+      {{- end }}
       {{- include "quorate.pod" . | nindent 6 }}
       containers:
         - {{ include "quorate.container" . | indent 10 | trim }}
@@ -72,7 +93,10 @@ spec:
             - --peer-listen=0.0.0.0:7601
             - --client-listen=0.0.0.0:7401
             - --http-listen=0.0.0.0:7501
-            - --log-format=json
+            - --config=/etc/quorate/quorate.toml
+            {{- range $hosts }}
+            - {{ printf "--http-host=%s" . | quote }}
+            {{- end }}
             {{- if .Values.zones }}
             - --zone=$(ZONE)
             {{- end }}
@@ -108,6 +132,9 @@ spec:
             - {name: redis, containerPort: 7401}
             - {name: http, containerPort: 7501}
             - {name: peers, containerPort: 7601}
+            {{- range untilStep 1 (int $settings.workers) 1 }}
+            - {name: http-{{ add1 . }}, containerPort: {{ add 7501 . }}}
+            {{- end }}
           # Opening a large store after a crash takes time.
           startupProbe:
             httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
@@ -123,16 +150,24 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 3
           resources:
-            {{- toYaml .Values.resources | nindent 12 }}
+            {{- mergeOverwrite (dict "requests" $requests) (.Values.resources | default dict) | toYaml | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}
+            - {name: settings, mountPath: /etc/quorate}
             - {name: tmp, mountPath: /tmp}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
             {{- if .Values.tls.secret }}
             - {name: tls, mountPath: /tls}
             {{- end }}
       volumes:
         # `quorate restore` downloads a backup from S3 to this folder.
         - {name: tmp, emptyDir: {}}
+        - {name: settings, configMap: {name: {{ $name }}, items: [{key: quorate.toml, path: quorate.toml}]}}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
         {{- with .Values.tls.secret }}
         - {name: tls, secret: {secretName: {{ . }}}}
         {{- end }}

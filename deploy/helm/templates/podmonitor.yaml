@@ -9,10 +9,12 @@ spec:
   selector:
     matchLabels: {{ include "quorate.labels" $ }}
   podMetricsEndpoints:
-    - port: http
+    {{- $secret := .secret }}
+    {{- range until (int (($.Values.settings).workers | default 1)) }}
+    - port: http{{ if . }}-{{ add1 . }}{{ end }}
       basicAuth:
-        username: {name: {{ .secret }}, key: username}
-        password: {name: {{ .secret }}, key: password}
+        username: {name: {{ $secret }}, key: username}
+        password: {name: {{ $secret }}, key: password}
       {{- with $.Values.tls.secret }}
       scheme: https
       tlsConfig:
@@ -23,5 +25,6 @@ spec:
       # deploy/alerts.yaml expects this job name.
       relabelings:
         - {action: replace, targetLabel: job, replacement: quorate}
+    {{- end }}
 {{- end }}
 {{- end }}

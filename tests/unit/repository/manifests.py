@@ -9,7 +9,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+import pytest
 import yaml
+
+from quorate.cli.nodes.start import configuration_of, start_command
+from quorate.server.configuration import NodeConfiguration
 
 CHART: Final = Path(__file__).parents[3] / "deploy" / "helm"
 NAMESPACE: Final = "shop"
@@ -22,7 +26,12 @@ ALL_FEATURES: Final = {
     "users": [{"name": "shop", "secret": "shop", "write": ["carts"]}, {"name": "ann", "secret": "ann", "admin": True}],
     "backup": {"url": "s3://backups/chart", "secret": "s3"},
     "podMonitor": {"secret": "prometheus"},
-    "extraArgs": ["--partitions=16"],
+    "settings": {"partitions": 16, "cache_bytes_max": 1 << 25, "sync_transactions": False, "http_hosts": ["a.example"]},
+    "extraArgs": ["--grace=3600"],
+    "extraEnv": [{"name": "TMPDIR", "value": "/tmp"}],
+    "extraVolumes": [{"name": "more", "emptyDir": {}}],
+    "extraVolumeMounts": [{"name": "more", "mountPath": "/more"}],
+    "serviceAccountName": "s3-role",
 }
 
 
@@ -31,9 +40,27 @@ def helm(*arguments: str, **values: Any) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, input=json.dumps(values), capture_output=True, text=True, check=False)
 
 
+def configured(arguments: list[str], monkeypatch: pytest.MonkeyPatch) -> NodeConfiguration:
+    """What `quorate start` would start with."""
+    monkeypatch.setenv("QUORATE_SECRET", "f" * 32)
+    monkeypatch.setenv("QUORATE_PASSWORD", "password")
+    assert arguments[0] == "start"
+    flags: dict[str, Any] = start_command.make_context("start", arguments[1:]).params
+    for hidden in ("attached", "supervised", "as_json"):
+        flags.pop(hidden)
+    return configuration_of(flags.pop("config"), flags)
+
+
 class Container(NamedTuple):
     arguments: list[str]
     environment: dict[str, str]
+    settings: str
+    """The text of the nodes' configuration file."""
+
+    def with_settings_in(self, file: Path) -> list[str]:
+        """Write the configuration file, and return the arguments with its path."""
+        file.write_text(self.settings)
+        return [one.replace("/etc/quorate/quorate.toml", str(file)) for one in self.arguments]
 
 
 class Manifests:
@@ -46,13 +73,13 @@ class Manifests:
         return self.objects["StatefulSet", "quorate"]["spec"]["template"]
 
     def node(self, ordinal: int) -> Container:
-        return self._container(self.node_template, f"quorate-{ordinal}", f"zone-{ordinal % 3}")
+        return self.container(self.node_template, f"quorate-{ordinal}", f"zone-{ordinal % 3}")
 
     def job(self, kind: str, name: str) -> Container:
         spec = self.objects[kind, name]["spec"]
-        return self._container(spec.get("jobTemplate", {"spec": spec})["spec"]["template"], name, "")
+        return self.container(spec.get("jobTemplate", {"spec": spec})["spec"]["template"], name, "")
 
-    def _container(self, template: Any, pod: str, zone: str) -> Container:
+    def container(self, template: Any, pod: str, zone: str) -> Container:
         (container,) = template["spec"]["containers"]
         fields = {"name": pod, "namespace": NAMESPACE, "labels['topology.kubernetes.io/zone']": zone}
         found: dict[str, str] = {}
@@ -73,4 +100,5 @@ class Manifests:
                 case _:
                     value = expanded(variable["value"])
             found[variable["name"]] = value
-        return Container(list(map(expanded, container["args"])), found)
+        settings = self.objects.get(("ConfigMap", "quorate"), {"data": {}})["data"].get("quorate.toml", "")
+        return Container(list(map(expanded, container["args"])), found, settings)

@@ -14,12 +14,10 @@ from typing import Any, Final
 import pytest
 import yaml
 
-from quorate.cli.nodes.start import configuration_of, start_command
 from quorate.cli.recovery.backup import create_command
 from quorate.server.addresses import parse_address
-from quorate.server.configuration import NodeConfiguration
 from quorate.server.process import FILES_WANTED
-from tests.unit.repository.manifests import Manifests
+from tests.unit.repository.manifests import Manifests, configured
 
 ROOT: Final = Path(__file__).parents[3]
 DEPLOY: Final = ROOT / "deploy"
@@ -46,7 +44,8 @@ def by_compose() -> list[str]:
 
 
 def by_kubernetes() -> list[str]:
-    return Manifests(KUBERNETES.read_text()).node(0).arguments
+    arguments = Manifests(KUBERNETES.read_text()).node(0).arguments
+    return [argument.replace("/etc/quorate", str(DEPLOY)) for argument in arguments]
 
 
 def by_install_page() -> list[str]:
@@ -54,17 +53,6 @@ def by_install_page() -> list[str]:
     (line,) = re.findall(r"^docker run .*$", page, re.MULTILINE)
     words = shlex.split(line)
     return words[words.index("start") :]
-
-
-def configured(arguments: list[str], monkeypatch: pytest.MonkeyPatch) -> NodeConfiguration:
-    """What `quorate start` would start with."""
-    monkeypatch.setenv("QUORATE_SECRET", "f" * 32)
-    monkeypatch.setenv("QUORATE_PASSWORD", "password")
-    assert arguments[0] == "start"
-    flags: dict[str, Any] = start_command.make_context("start", arguments[1:]).params
-    for hidden in ("attached", "supervised", "as_json"):
-        flags.pop(hidden)
-    return configuration_of(flags.pop("config"), flags)
 
 
 @pytest.mark.parametrize("started", [by_systemd, by_compose, by_kubernetes, by_install_page])

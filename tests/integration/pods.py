@@ -1,0 +1,71 @@
+"""Runs the containers of the Helm chart as processes on loopback."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import urllib.request
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+from tests.certificates import Authority
+from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S
+from tests.forked import Forked, run_forked
+from tests.free_ports import free_ports
+from tests.unit.repository.manifests import Container
+
+PODS = 5
+JOB = -1
+"""The ordinal of a pod that is no node."""
+
+
+class Pods:
+    """Runs containers as processes. Each pod's name becomes 127.0.0.1, with ports of its own."""
+
+    def __init__(self, path: Path, stack: ExitStack) -> None:
+        self._path, self._stack = path, stack
+        ports = iter(free_ports(3 * PODS))
+        self._ports = {(str(pod), port): next(ports) for pod in range(PODS) for port in ("7401", "7501", "7601")}
+        (path / "tls").mkdir()
+        self._authority = Authority(path / "tls" / "ca.crt")
+        self._authority.issue(path / "tls" / "tls.crt", "127.0.0.1")
+        (path / "tls" / "tls.key").symlink_to("tls.crt")
+
+    def start(self, container: Container, ordinal: int) -> Forked:
+        with (self._path / f"{ordinal}.log").open("ab+") as log:
+            process = Forked(*self.local(container, ordinal), (log.fileno(),) * 3, daemon=True)
+        self._stack.callback(process.wait, EVENT_TIMEOUT_S)
+        self._stack.callback(process.send_signal, 9)
+        return process
+
+    def run(self, container: Container, *arguments: str) -> subprocess.CompletedProcess[bytes]:
+        """Run the container's own command, or else `arguments` as `kubectl exec` would."""
+        own, environment = self.local(container, JOB)
+        return run_forked(arguments or own, environment, b"", EVENT_TIMEOUT_S)
+
+    def http_address(self, ordinal: int) -> str:
+        return f"127.0.0.1:{self._ports[str(ordinal), '7501']}"
+
+    def passes(self, pod: Any, ordinal: int, probe: str) -> bool:
+        get = pod["spec"]["containers"][0][probe]["httpGet"]
+        url = f"{get['scheme'].lower()}://{self.http_address(ordinal)}{get['path']}"
+        with suppress(OSError), urllib.request.urlopen(url, timeout=5, context=self._authority.context()):
+            return True
+        return False
+
+    def local(self, container: Container, ordinal: int) -> tuple[list[str], dict[str, str]]:
+        """The container's arguments and environment, with addresses and paths of this machine."""
+
+        def local(text: str) -> str:
+            text = text.replace("0.0.0.0:", f"quorate-{ordinal}.quorate:")
+            text = re.sub(r"quorate-(\d)\.quorate(?:\.shop\.svc)?:(\d+)", address, text)
+            return text.replace("/var/lib/quorate", f"{self._path}/{ordinal}").replace("/tls/", f"{self._path}/tls/")
+
+        def address(match: re.Match[str]) -> str:
+            return f"127.0.0.1:{self._ports[match[1], match[2]]}"
+
+        inherited = {name: value for name, value in ENVIRONMENT.items() if not name.startswith("AWS_")}
+        own = {name: local(value) for name, value in container.environment.items()}
+        arguments = container.with_settings_in(self._path / f"{ordinal}.toml")
+        return list(map(local, arguments)), inherited | own
