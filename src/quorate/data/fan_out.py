@@ -38,8 +38,8 @@ async def for_each(session: Session, items: Sequence[Item], operation: Callable[
 class _FanOut:
     def __init__(self, session: Session, items: Sequence[Any], operation: Callable[[Any], Operation[Any]]) -> None:
         self._memory = session.database.memory
-        # The body of a transaction may be a script, which cannot wait.
-        self._scheduler = session.database.scheduler if session.workspace is None else None
+        may_wait = session.workspace is None or not (session.in_script or session.workspace.at_leader)
+        self._scheduler = session.database.scheduler if may_wait else None
         self._items = items
         self._operation = operation
         self._started = 0

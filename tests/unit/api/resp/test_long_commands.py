@@ -11,11 +11,14 @@ from quorate.api.resp import batches, blocked, bucket_refusals, rights, subscrip
 from quorate.api.resp.commands import collections
 from quorate.api.resp.commands.streams import groups as group_commands
 from quorate.base import limits
+from quorate.data import fan_out
 from quorate.data.glob import compile_glob, matches
 from quorate.data.session import Session
 from quorate.data.slices import ITEMS_PER_STEP
+from quorate.data.transactions import runner
 from quorate.data.types.streams import groups, stored
 from quorate.data.waiting import Line
+from quorate.data.workspaces import workspace
 from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.isolated_sessions import Clients
 from tests.unit.user_examples import PASSWORD, user
@@ -259,3 +262,17 @@ def test_the_checks_and_the_plan_of_a_multi_parse_few_names_between_pauses(monke
     *_, refusal = client.together(("MULTI",), ("DEL", *keys), ("DEL", "carts:k"), ("EXEC",))
     assert "at most" in refusal
     assert max(map(max, counts)) < 10_000
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("call", ["call", "pcall"])
+def test_a_script_pauses_within_a_command_on_many_keys(call: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    client = Clients().client()
+    client.together(("SET", "k1", 1), ("SET", "k2000", 1))
+    counts = [calls_between_pauses(monkeypatch, *one) for one in ((runner, "size_of"), (workspace, "draft_of"))]
+    start_some = fan_out._FanOut._start_some  # It runs once in each iteration of the event loop.
+    monkeypatch.setattr(fan_out._FanOut, "_start_some", lambda *given: counts[1].append(0) or start_some(*given))
+    script = f"local all = {{}} for n = 1, 2000 do all[n] = 'k' .. n end return redis.{call}('DEL', unpack(all))"
+    client.send(("EVAL", script, 0))
+    assert client.replies(5_000) == [2]
+    assert max(map(max, counts)) < 1_200

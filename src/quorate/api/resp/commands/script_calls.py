@@ -8,12 +8,15 @@ from typing import Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, execute
+from quorate.api.resp.command import Command
 from quorate.api.resp.options import database_number
+from quorate.api.resp.scripting.sandbox import NEEDS_STEPS
 from quorate.api.resp.subscriptions import check_channel
 from quorate.base import steps
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.base.limits import MIB, SCRIPT_DATA_BYTES_MAX
+from quorate.data.keys import Key
 from quorate.data.session import Operation
 from quorate.data.transactions.lookahead import Lookahead
 from quorate.metadata.users import Account
@@ -22,6 +25,7 @@ _AGAIN: Final = replies.error("ERR", "the script runs again, with what is missin
 _WITHOUT_KEYS: Final = frozenset((b"TIME", b"PING", b"ECHO"))
 _SCANNED_MIN: Final = 1_000
 """Each page of a SCAN costs another run of the script, so it has at least this many keys."""
+_KEYS_PER_STEP: Final = 512
 _PUBLISHING: Final = (b"PUBLISH", b"SPUBLISH")
 
 
@@ -111,8 +115,19 @@ class ScriptCalls:
             return execute(call, command, arguments)
         call.connection.track(command, arguments, call.selected)
         names = call.connection.key_names(command, arguments, call.selected)
-        session = self._lookahead.session_for(call, [split_name(one) for one in names])
+        keys = [split_name(one) for one in names]
+        if len(keys) > _KEYS_PER_STEP:
+            return NEEDS_STEPS if call.in_script else self._in_steps(command, arguments, keys)
+        session = self._lookahead.session_for(call, keys)
         return _AGAIN if session is None else execute(session, command, arguments)
+
+    async def _in_steps(self, command: Command, arguments: list[bytes], keys: list[Key]) -> bytes:
+        """Load a command's many keys a slice at a time, and then run it."""
+        for at in range(0, len(keys), _KEYS_PER_STEP):
+            self._lookahead.session_for(self._call, keys[at : at + _KEYS_PER_STEP])
+            await self._call.pause()
+        session = self._lookahead.session_for(self._call, keys)
+        return _AGAIN if session is None else await execute(session, command, arguments)
 
     def _read_outside(self, run: DataCommand, arguments: list[bytes]) -> bytes:
         """Return the reply to a command without keys, such as SCAN.

@@ -47,6 +47,8 @@ Call = Callable[[list[bytes], bool], bytes]
 """Runs a command, and returns its reply. The second argument selects RESP3."""
 Outcome = tuple[bool, bytes, int]
 """(True, the reply, 0) if a script has finished, or else (False, the error, its line or 0)."""
+NEEDS_STEPS: Final = replies.error("ERR", "the script runs again, in steps")
+"""The reply to a command that is too long to run without a pause."""
 _FILES: Final = ("bounds", "codecs", "patterns", "random", "replies", "struct")
 _STATE_BYTES_MAX: Final = 2 * SCRIPT_MEMORY_BYTES_MAX
 """The limit of a Lua state. It includes garbage, which Lua 5.1 does not collect when an allocation fails."""
@@ -149,7 +151,7 @@ class LuaSandbox:
         """Set while a script runs in steps. Calling it without a command pauses the script."""
         self.spent = False
         self._data_bytes_max = SCRIPT_DATA_BYTES_MAX
-        self._has_large_reply = False
+        self._needs_steps = False
         self._scale = 1.0
         """Multiplies the limits on memory. A script that runs in steps gets room for the largest input that it has."""
         self._own_end = self._whole_end = 0.0
@@ -204,9 +206,9 @@ class LuaSandbox:
         """Run a script without a pause."""
         if invocation.size_bytes() > SCRIPT_DATA_BYTES_MAX:
             return False, self.LATE, 0
-        self._has_large_reply = False
+        self._needs_steps = False
         outcome = self._timed(call, SCRIPT_TIME_MS_MAX, self._start, function, invocation, SCRIPT_INSTRUCTIONS_MAX)
-        return (False, self.LATE, 0) if self._has_large_reply else outcome
+        return (False, self.LATE, 0) if self._needs_steps else outcome
 
     def list_functions(self, library: Any) -> Outcome:
         """Run a library's own code. The reply has the name, description and flags of each of its functions."""
@@ -329,8 +331,8 @@ class LuaSandbox:
             reply = replies.error("ERR", f"an internal error has ended the command: {type(error).__name__}")
         if self._ask is None:  # Otherwise the command has run on another thread.
             self._own_end += perf_counter() - began
+        self._needs_steps = self._needs_steps or reply is NEEDS_STEPS or len(reply) > self._data_bytes_max
         if len(reply) > self._data_bytes_max:
-            self._has_large_reply = True
             return replies.error("ERR", f"a script gets replies of at most {self._data_bytes_max // MIB} MiB")
         if len(reply) > _SHORT_BYTES:
             if self._ask is not None:
