@@ -331,6 +331,7 @@ class NodeProcess:
             )
             node.storage.registers.syncs_transactions = configuration.sync_transactions
             resp.set_value_bytes_max(configuration.value_bytes_max)
+            resp.database.limit_transactions(configuration.transaction_keys_max, configuration.transaction_bytes_max)
             resp.sentinel.name = configuration.sentinel_name
             http.value_bytes_max = configuration.value_bytes_max
             http.guard.set_names(configuration.http_hosts)
@@ -404,6 +405,9 @@ class NodeProcess:
             backups=backups,
             memory=node.load.memory,
             first_release_names=node.view.metadata.first_release_names,
+        )
+        resp.database.limit_transactions(
+            self.configuration.transaction_keys_max, self.configuration.transaction_bytes_max
         )
         resp.sentinel.name = self.configuration.sentinel_name
         resp.relay = CommandRelay(node.coordinator, partial(run_relayed, resp))

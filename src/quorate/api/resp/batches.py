@@ -145,7 +145,7 @@ def _plan(
     uses = yield from _uses_of(connection, commands)
     if uses is None:
         return None
-    transaction = yield from _transaction_of(uses, bool(watched))
+    transaction = yield from _transaction_of(uses, bool(watched), connection.server.database.transaction_keys_max)
     try:
         first = yield from _runs_first(uses, transaction, watched)
     except CallerError:
@@ -234,7 +234,7 @@ def _use_of(command: Command, keys: list[Key], patterns: int, transactional: set
     return _Use(command.name, registers, writes, command.run is not None and len(registers) == len(keys), blocks)
 
 
-def _transaction_of(uses: dict[int, _Use], watching: bool) -> Divided[_Transaction | None]:
+def _transaction_of(uses: dict[int, _Use], watching: bool, keys_max: int) -> Divided[_Transaction | None]:
     """Select the commands of the transaction. Returns None if no transaction is needed."""
     found, blocks = _Transaction({}, [], []), False
     for count, (place, use) in enumerate(uses.items()):
@@ -248,7 +248,7 @@ def _transaction_of(uses: dict[int, _Use], watching: bool) -> Divided[_Transacti
             found.publishing.append(place)
     # A single command needs no transaction, unless it has too many keys to be atomic, or a PUBLISH depends on it.
     is_large = len(found.keys) > limits.ATOMIC_COMMAND_KEYS_MAX
-    needs_one = (is_large or found.publishing) and len(found.keys) <= limits.ISOLATED_KEYS_MAX
+    needs_one = (is_large or found.publishing) and len(found.keys) <= keys_max
     return found if watching or blocks or len(found.places) > (0 if needs_one else 1) else None
 
 
