@@ -17,15 +17,16 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorate.api.resp import programs, replies
+from quorate.api.resp import replies
 from quorate.api.resp.call import Call, encoded, execute, handler_of
 from quorate.api.resp.command import BLOCKING, WRITE, Command
 from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.leader import programs
+from quorate.api.resp.leader.programs import Declined
 from quorate.api.resp.options import sort_clauses
 from quorate.api.resp.parser import held_bytes_of
 from quorate.api.resp.pipeline import NO_KEYS
 from quorate.api.resp.pops import until_known
-from quorate.api.resp.programs import Declined
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure

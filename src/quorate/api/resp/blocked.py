@@ -19,12 +19,13 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from quorate.api.resp import programs, replies
+from quorate.api.resp import replies
 from quorate.api.resp.call import Call
 from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.leader import programs
+from quorate.api.resp.leader.programs import Declined
 from quorate.api.resp.pops import IN_DOUBT, Pop, taking
-from quorate.api.resp.programs import Declined
 from quorate.api.sockets import keep_alive
 from quorate.base import limits
 from quorate.base.failure import Failure

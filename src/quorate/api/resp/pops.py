@@ -17,10 +17,10 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final, Generic, Protocol, TypeVar, cast
 
-from quorate.api.resp import programs
 from quorate.api.resp.call import Call
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.programs import Declined
+from quorate.api.resp.leader import programs
+from quorate.api.resp.leader.programs import Declined
 from quorate.base import limits, steps
 from quorate.base.failure import Failure
 from quorate.data.failures import Failed

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from quorate.api.resp import pops, programs
+from quorate.api.resp import pops
 from quorate.api.resp.call import Call, DataCommand, handler_of
 from quorate.api.resp.command import Command, Handler
-from quorate.api.resp.programs import Declined
+from quorate.api.resp.leader import programs
+from quorate.api.resp.leader.programs import Declined
 from quorate.api.resp.scripting.sandbox import digest_of
 from quorate.base.errors import CallerError
 from quorate.base.limits import ISOLATED_MS_MAX, ONE_ROUND_KEYS_MAX

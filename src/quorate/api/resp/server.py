@@ -9,10 +9,10 @@ from quorate.api.resp.command import Command, CommandTable
 from quorate.api.resp.commands import ALL_COMMANDS, COMMANDS_BEFORE_AUTHENTICATION, clients, pubsub
 from quorate.api.resp.commands.refused import refusal
 from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.leader.runner import ProgramRunner
 from quorate.api.resp.listener import RespListener
 from quorate.api.resp.peers import sentinel, subscriber_counts
 from quorate.api.resp.pipeline import NO_KEYS, Ticket
-from quorate.api.resp.program_runner import ProgramRunner
 from quorate.api.resp.rights import ARGUMENT_BYTES_SHOWN, NEEDS
 from quorate.api.resp.tracking import IDS_PER_NODE
 from quorate.base.errors import CallerError

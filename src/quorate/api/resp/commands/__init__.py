@@ -32,7 +32,7 @@ from quorate.api.resp.commands import (
     transactions,
 )
 from quorate.api.resp.commands.discovery import cluster, sentinel
-from quorate.api.resp.programs import at_leader
+from quorate.api.resp.leader.programs import at_leader
 from quorate.api.resp.sequences import handler_in_sequence
 
 _TYPES = (strings, bitmaps, hashes, sets, sorted_sets, geo, lists, blocking, streams, hyperloglogs)

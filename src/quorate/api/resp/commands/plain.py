@@ -12,8 +12,8 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import announce_put, repeat_if_unprepared
 from quorate.api.resp.command import Handler
 from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.leader.single_requests import get_in_sequence, put_in_sequence
 from quorate.api.resp.pipeline import PendingReply
-from quorate.api.resp.single_requests import get_in_sequence, put_in_sequence
 from quorate.base.failure import Failure
 from quorate.data.ttls import BUCKET
 from quorate.data.types.counters import addition

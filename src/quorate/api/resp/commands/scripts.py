@@ -12,13 +12,14 @@ from typing import Final
 import msgspec
 
 from quorate.api.arguments import NOT_AN_INTEGER
-from quorate.api.resp import programs, replies
+from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.commands.script_calls import ScriptCalls
+from quorate.api.resp.leader import programs
+from quorate.api.resp.leader.programs import Declined
 from quorate.api.resp.options import flag, integer_amount, parse_options
 from quorate.api.resp.pops import until_known
-from quorate.api.resp.programs import Declined
 from quorate.api.resp.scripting import libraries
 from quorate.api.resp.scripting.libraries import Library
 from quorate.api.resp.scripting.sandbox import Invocation

@@ -69,7 +69,7 @@ class Scripts:
         self.long_runs: list[Commands] = []
         """The scripts that are running in steps."""
         self.declined_ms: dict[bytes, float] = {}
-        """When a leader has last declined each script (`api.resp.programs`)."""
+        """When a leader has last declined each script (`api.resp.leader.programs`)."""
 
     def __contains__(self, digest: bytes) -> bool:
         return digest in self._bodies

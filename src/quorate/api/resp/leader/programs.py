@@ -2,7 +2,7 @@
 
 A program carries all that its commands need to know of their connection, so the leader keeps nothing for a client. Its
 events and messages return with its result, and the client's node publishes them. So a repeat publishes nothing twice.
-`program_runner` is the leader's end.
+`runner` is the leader's end.
 """
 
 from __future__ import annotations

@@ -9,9 +9,9 @@ import msgspec
 
 from quorate.api.resp.call import Call, encoded, execute
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.programs import Program, Ran
+from quorate.api.resp.leader.programs import Program, Ran
+from quorate.api.resp.leader.single_requests import GET, PUT, run_request
 from quorate.api.resp.scripting.scripts import MISSING
-from quorate.api.resp.single_requests import GET, PUT, run_request
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.data import events
