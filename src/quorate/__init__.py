@@ -7,12 +7,16 @@ The public names are looked up when they are first used, so that a node, which i
 the client.
 """
 
+from __future__ import annotations
+
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
 
 from quorate import _compiled as _compiled  # Before any other module of the package: it decides how they are loaded.
 
+TYPE_CHECKING = False  # Importing it from `typing` would take longer than the rest of this file.
 if TYPE_CHECKING:
+    from typing import Any
+
     from quorate import aio
     from quorate.base.errors import (
         CallerError,
