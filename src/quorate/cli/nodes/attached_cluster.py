@@ -18,7 +18,7 @@ import signal
 import socket
 import sys
 import tempfile
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Final
@@ -40,6 +40,7 @@ BASE_PORTS: Final = range(31_100, 32_500)
 """Below the ports that kernels give to outgoing connections, which could take those of a killed node."""
 _PARENT_CHECK_S: Final = 0.5
 _POLL_S: Final = 0.02
+_CHANGE_WAIT_S: Final = 20
 
 
 class AttachedCluster(Supervisor):
@@ -93,11 +94,16 @@ class AttachedCluster(Supervisor):
 
     async def _carry_out(self, order: Order) -> None:
         names = dict.fromkeys(order.names or self._members)
+        if order.do in ("kill", "restart", "partition"):
+            # A bucket's new r and w may still be on their way, and a fault would freeze the old ones.
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._poll(self._has_no_change_pending), _CHANGE_WAIT_S)
         match order.do:
             case "start":
                 await self._start_nodes(spec.name for spec in self.nodes_to_start())
                 await self._until(self._is_connected)
-                mark_served(self._plan.cluster_path)
+                if not self._is_temporary:
+                    mark_served(self._plan.cluster_path)
             case "kill":
                 await self._kill_nodes(names)
             case "restart":
@@ -179,33 +185,46 @@ class AttachedCluster(Supervisor):
     async def _settle(self) -> None:
         """Wait for the connections. If no fault is left, also wait until all nodes have the writes that they missed."""
         await self._until(self._is_connected)
-        while not self._cut_off and len(self._running()) == len(self._members) and not await self._has_caught_up():  # noqa: ASYNC110
+        await self._poll(self._has_caught_up)
+
+    async def _poll(self, condition: Callable[[], Awaitable[bool]]) -> None:
+        """Wait for `condition`, which asks the nodes, unless the cluster has a fault."""
+        while not self._cut_off and len(self._running()) == len(self._members):
+            try:
+                if await condition():
+                    return
+            except PermissionError:  # The cluster has a password.
+                return
+            except (OSError, ValueError):
+                pass
             await asyncio.sleep(_POLL_S)
 
     async def _has_caught_up(self) -> bool:
         addresses = [member.http_address for member in self._members.values()]
-        try:
-            for address in addresses:
-                if (await _http_get(address, "/readyz"))[0] != 200:
-                    return False
-            if len(addresses) == 1:
-                return True
-            status, body = await _http_get(addresses[0], "/v1/cluster/hints")
-        except (OSError, ValueError):
-            return False
-        if status == 401:  # A cluster with a password does not show its hints.
+        for address in addresses:
+            await _http_get(address, "/readyz")
+        if len(addresses) == 1:
             return True
-        report = json.loads(body)
-        return status == 200 and not report["hints"] and None not in report["nodes"].values()
+        report = json.loads(await _http_get(addresses[0], "/v1/cluster/hints"))
+        return not report["hints"] and None not in report["nodes"].values()
+
+    async def _has_no_change_pending(self) -> bool:
+        """True if all nodes have the same ring, and it has no plan."""
+        addresses = [member.http_address for member in self._members.values()]
+        reports = [json.loads(await _http_get(address, "/v1/cluster/transfers")) for address in addresses]
+        return all(one["plan"] is None and one["ring_version"] == reports[0]["ring_version"] for one in reports)
 
 
-async def _http_get(address: str, path: str) -> tuple[int, bytes]:
-    """Return the status and the body. Raises `OSError`, `ValueError`."""
+async def _http_get(address: str, path: str) -> bytes:
+    """Return the body. Raises `PermissionError` for status 401, and `OSError` or `ValueError` for other failures."""
     reader, writer = await asyncio.open_connection(*split_address(address))
     with closing(writer):
         writer.write(f"GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n".encode())
         head, _, body = (await reader.read()).partition(b"\r\n\r\n")
-    return int(head.partition(b" ")[2][:3]), body
+    status = int(head.partition(b" ")[2][:3])
+    if status != 200:
+        raise (PermissionError if status == 401 else OSError)(f"{path} has the status {status}")
+    return body
 
 
 def erase_nodes(plan: LocalCluster) -> None:
@@ -247,6 +266,8 @@ def _open(order: Order, held: ExitStack) -> LocalCluster:
     path = Path(order.data or tempfile.mkdtemp(prefix="quorate-local-"))
     if not order.data:
         held.callback(shutil.rmtree, path, ignore_errors=True)
+    if any(one.is_file() for one in (path, *path.parents)):
+        raise CallerError(f"data must name a folder, but {path} is a file or is below one")
     known = read_cluster_file(path / "cluster.json")
     if known is None:
         return _create(path, 1 if order.nodes is None else order.nodes, order.as_redis, held)
