@@ -1,4 +1,4 @@
-"""The examples tell what happens, and it does."""
+"""Removed articles stay removed while days pass, tombstones are collected, and a disk is restored."""
 
 from __future__ import annotations
 
@@ -10,9 +10,8 @@ import pytest
 from tests.conftest import EVENT_TIMEOUT_S
 
 
-def run_example(name: str) -> str:
-    """What it prints."""
-    command = [sys.executable, f"examples/{name}.py"]
+def run_story() -> str:
+    command = [sys.executable, "-m", "tests.simulation.cart_story"]
     done = subprocess.run(command, capture_output=True, timeout=EVENT_TIMEOUT_S, check=False, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
@@ -22,7 +21,7 @@ def run_example(name: str) -> str:
 def test_the_cart_story() -> None:
     """An article is removed, and then the whole cart is deleted, each while a replica is away. The replica returns, and
     once more from an old copy of its disk, after the tombstone was collected everywhere; nothing comes back."""
-    output = run_example("cart_story")
+    output = run_story()
     told = {line.split("  ")[0]: line for line in output.splitlines()}
     both = told["Her phone adds 2 eggs, and her laptop 4, at the same moment."]
     assert "cart: 12 eggs, 1 milk" in both

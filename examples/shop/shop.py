@@ -1,0 +1,30 @@
+from dataclasses import dataclass
+
+from fastapi import FastAPI
+
+import quorate
+
+
+@dataclass
+class Cart:
+    items: set[str]
+
+
+def union(a: Cart, b: Cart) -> Cart:
+    return Cart(a.items | b.items)
+
+
+def create_app(db: quorate.Client) -> FastAPI:
+    app = FastAPI()
+    carts = db.bucket("carts", type=Cart, merge=union)
+
+    @app.put("/carts/{user}/{item}")
+    def add(user: str, item: str) -> None:
+        carts.update(user, lambda cart: Cart({item, *(cart.items if cart else ())}))
+
+    @app.get("/carts/{user}")
+    def show(user: str) -> list[str]:
+        cart = carts.get(user).value
+        return sorted(cart.items) if cart else []
+
+    return app

@@ -1,0 +1,93 @@
+"""The examples that start their own cluster run, and the recipe "Test your application" works from a wheel."""
+
+from __future__ import annotations
+
+import ast
+import shutil
+import subprocess
+import sys
+import sysconfig
+from zipfile import ZipFile
+
+import pytest
+
+import quorate
+from tests.conftest import ENVIRONMENT
+from tests.documents import DOCS, ROOT, blocks_in
+
+pytestmark = pytest.mark.integration
+
+EXAMPLES = ROOT / "examples"
+SHOP = EXAMPLES / "shop"
+
+
+def run(*command, folder=ROOT, exit_code=0, **variables):
+    done = subprocess.run(command, cwd=folder, env=ENVIRONMENT | variables, capture_output=True, text=True, check=False)
+    assert done.returncode == exit_code, done.stdout + done.stderr
+    return done.stdout
+
+
+def test_examples_import_only_public_names():
+    for path in EXAMPLES.rglob("*.py"):
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Import | ast.ImportFrom):
+                prefix = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
+                ours = {name for alias in node.names if (name := prefix + alias.name).startswith("quorate")}
+                assert ours <= {"quorate", *(f"quorate.{name}" for name in quorate.__all__)}, path
+
+
+def test_the_cart_keeps_the_changes_of_both_sides():
+    assert run(sys.executable, EXAMPLES / "cart_partition.py").splitlines() == [
+        "The cart has 6 eggs, 1 milk",
+        "n3 is cut off from n1 and n2.",
+        "At n1, add 2 eggs and remove the milk: 8 eggs",
+        "At n3, add 4 eggs and 1 tea: 10 eggs, 1 milk, 1 tea",
+        "The network is back. n1 has 12 eggs, 1 tea, and n3 has 12 eggs, 1 tea",
+    ]
+
+
+def test_removed_articles_stay_removed():
+    assert run(sys.executable, EXAMPLES / "cart_story.py").endswith("Nothing was lost, and nothing came back.\n")
+
+
+def test_the_recipe_and_the_readme_show_the_files_of_the_shop():
+    application, test = ((SHOP / name).read_text() for name in ("shop.py", "test_shop.py"))
+    assert blocks_in("python", DOCS / "recipes" / "test-your-application.md") == [application, test]
+    assert test[test.index("@pytest") :] in blocks_in("python", ROOT / "README.md")
+
+
+@pytest.fixture(scope="module")
+def installed(tmp_path_factory):
+    """The Python of an environment with a wheel of this checkout. It borrows all other packages."""
+    folder = tmp_path_factory.mktemp("wheel")
+    source, environment = folder / "source", folder / "venv"
+    left_out = shutil.ignore_patterns("__pycache__", "compiled", "*.egg-info")
+    for name in ("src", "tools"):
+        shutil.copytree(ROOT / name, source / name, ignore=left_out)
+    for name in ("pyproject.toml", "README.md", "LICENSE"):
+        shutil.copy(ROOT / name, source)
+    build = "import build_backend; build_backend.build_wheel('dist')"
+    run(sys.executable, "-c", build, folder=source, PYTHONPATH="tools:src", QUORATE_COMPILE="0")
+    run(sys.executable, "-m", "venv", "--without-pip", environment)
+    (packages,) = environment.glob("lib/*/site-packages")
+    with ZipFile(*(source / "dist").iterdir()) as wheel:
+        wheel.extractall(packages)
+    (packages / "borrowed.pth").write_text(sysconfig.get_path("purelib"))
+    shutil.rmtree(source)
+    return environment / "bin" / "python"
+
+
+def test_the_recipe_passes_outside_the_checkout(installed, tmp_path):
+    shutil.copytree(SHOP, tmp_path, dirs_exist_ok=True)
+    assert str(ROOT) not in run(installed, "-c", "import quorate; print(quorate.__file__)", folder=tmp_path)
+    assert "1 passed" in run(installed, "-m", "pytest", "-q", "-p", "no:schemathesis", folder=tmp_path)
+
+
+@pytest.mark.slow
+def test_mypy_accepts_the_recipe_and_rejects_a_put_of_the_wrong_type(installed, tmp_path):
+    shutil.copytree(SHOP, tmp_path, dirs_exist_ok=True)
+    mypy = (installed, "-m", "mypy", "--strict", ".")
+    run(*mypy, folder=tmp_path)
+    application = tmp_path / "shop.py"
+    application.write_text(application.read_text().replace("    return app", '    carts.put("a", 5)\n    return app'))
+    assert "[arg-type]" in run(*mypy, folder=tmp_path, exit_code=1)

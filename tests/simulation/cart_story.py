@@ -1,0 +1,140 @@
+"""A cart, a node that is away for days, and articles that stay removed.
+
+Run it:  python -m tests.simulation.cart_story
+
+The cart is a Redis hash with one field for each article. The story has no code that merges carts, because Quorate
+merges the fields.
+
+Three nodes run the production code in one process, on simulated disks, network and clocks, so that the days pass in a
+few seconds. The story prints what readers see, and what each disk has. It exits with 1 if a removed article ever comes
+back.
+"""
+
+from __future__ import annotations
+
+import copy
+import logging
+import sys
+from typing import Any
+
+import hiredis
+import msgspec
+
+from quorate.api.resp.server import RespServer
+from quorate.base.ports import Space
+from quorate_testing.fuzz.sockets import Socket
+from quorate_testing.sim.run import SimOptions, Simulation
+
+HOUR_MS = 3_600_000
+AWAY = 3
+HINT_MS = 600_000
+"""How long a hint waits for its replica before the other replicas get it: minutes here, hours by default."""
+
+
+class Story:
+    """A cluster without load or faults of its own, and the verbs of the story."""
+
+    def __init__(self) -> None:
+        self.simulation = Simulation(2007, SimOptions(nodes=3, durability="fsync"))
+        self.cluster = self.simulation.cluster
+        self.cluster.options = msgspec.structs.replace(self.cluster.options, hint_home_awaited_ms=HINT_MS)
+        self.as_expected = True
+        for number in self.cluster.machines:
+            self.cluster.start(number)
+        self.until_well()
+
+    def until_well(self) -> None:
+        """Until all nodes are up, connected, and know that their copies may be read."""
+        settled = lambda: self.cluster.whole() and not self.cluster.bootstrap()  # noqa: E731
+        if not self.simulation.wait_until(settled, 120_000):
+            sys.exit("the cluster did not come up")
+
+    def seconds(self, seconds: float) -> None:
+        self.simulation.advance(seconds * 1000)
+
+    def hours(self, hours: int) -> None:
+        """So much time passes, an hour at a step, with a few minutes of work between the steps."""
+        for _ in range(hours):
+            self.cluster.pass_days(HOUR_MS)
+            self.seconds(120)
+
+    def redis(self, *commands: tuple[int, str]) -> list[Any]:
+        """Send commands to nodes at the same moment, as Redis clients do; returns the replies."""
+        sockets = [self.send(node, line) for node, line in commands]
+        self.seconds(1)
+        replies = []
+        for socket in sockets:
+            reader = hiredis.Reader(encoding="utf-8")
+            reader.feed(socket.take())
+            replies.append(reader.gets())
+        assert not any(reply is False or isinstance(reply, hiredis.ReplyError) for reply in replies), replies
+        return replies
+
+    def send(self, node: int, line: str) -> Socket:
+        machine = self.cluster.machines[node]
+        assert machine.node is not None and machine.process is not None
+        socket = Socket()
+        socket.connect(RespServer(machine.node, machine.clock, machine.process).connect())
+        socket.feed(line.encode() + b"\r\n")
+        return socket
+
+    def tell(self, what: str, expected: str) -> None:
+        """One line: what happened, what readers see, and what lies on each disk."""
+        up = [number for number, machine in self.cluster.machines.items() if machine.ready]
+        [fields] = self.redis((up[-1], "HGETALL carts:alice"))
+        seen = ", ".join([f"{count} {article}" for article, count in zip(fields[::2], fields[1::2], strict=True)])
+        self.as_expected = self.as_expected and seen == expected
+        stored_key = self.cluster.locate(b"carts", b"alice")
+        disks = [f"n{n}" for n in self.cluster.machines if self.cluster.stored(n, stored_key)]
+        hints = sum(len(machine.disk.values[Space.HINTS]) for machine in self.cluster.machines.values())
+        print(f"{what:<65} cart: {seen or 'empty':<16} on disk: {' '.join(disks) or '-':<9} hints: {hints}")
+
+
+def main() -> int:
+    logging.basicConfig(level=logging.WARNING, format="    %(message)s", stream=sys.stdout, force=True)
+    story = Story()
+    cluster = story.cluster
+    story.redis((1, "HSET carts:alice eggs 6 milk 1"))
+    story.tell("Alice puts eggs and milk into her cart.", "6 eggs, 1 milk")
+    story.hours(1)
+    snapshot = copy.deepcopy(cluster.machines[AWAY].disk.values)
+    cluster.kill(AWAY)
+    story.tell("n3 goes down. A copy of its disk is kept.", "6 eggs, 1 milk")
+    story.redis((1, "HINCRBY carts:alice eggs 2"), (2, "HINCRBY carts:alice eggs 4"))
+    story.tell("Her phone adds 2 eggs, and her laptop 4, at the same moment.", "12 eggs, 1 milk")
+    story.redis((2, "HDEL carts:alice milk"))
+    story.tell("She removes the milk. Hints for n3 are stored.", "12 eggs")
+    story.hours(13)
+    story.tell("After 13 hours, the other replicas have taken the hints.", "12 eggs")
+    cluster.start(AWAY)
+    story.until_well()
+    story.seconds(30)
+    story.tell("n3 returns with milk on its disk. The milk stays removed.", "12 eggs")
+    cluster.kill(AWAY)
+    story.seconds(1)
+    story.redis((1, "DEL carts:alice"))
+    story.tell("n3 goes down again. Alice pays, and her cart is deleted.", "")
+    story.hours(48)
+    story.tell("After two days, the tombstone stays, because n3 is down.", "")
+    cluster.start(AWAY)
+    story.until_well()
+    story.seconds(30)
+    story.tell("n3 returns with 12 eggs on its disk. The cart stays empty.", "")
+    story.hours(1)
+    story.tell("All nodes have confirmed the delete, so the tombstone is gone.", "")
+    cluster.kill(AWAY)
+    disk = cluster.machines[AWAY].disk
+    disk.values = snapshot
+    disk.keys = {space: sorted(values) for space, values in disk.values.items()}
+    cluster.start(AWAY)
+    story.until_well()
+    story.seconds(30)
+    story.tell("n3 is restored from the old copy. The cart stays empty.", "")
+    story.hours(24)
+    story.tell("One day later.", "")
+    print("Nothing was lost, and nothing came back." if story.as_expected else "The cart was wrong.")
+    return int(not story.as_expected)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
