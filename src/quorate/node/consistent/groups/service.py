@@ -488,10 +488,11 @@ class Groups:
     def _on_hurry(self, member: int, message: Hurry, group: Group, age_ms: float) -> None:
         """A voter that knows the leader and still asks this node cannot reach the leader. This node reaches both, so
         it takes over. A voter with an older term is sent the current one, unless that has ended with its ring."""
-        tail, version = group.tail, message.ring_version
-        has_no_leader = self.known_leader(tail.voters) in (0, self._node.ports.number, member)
+        tail, version, leader = group.tail, message.ring_version, self.known_leader(group.tail.voters)
+        # The leader names no term if it cannot vote any more. With an older term, it has asked before its takeover.
+        has_no_leader = leader in (0, self._node.ports.number) or (leader == member and message.term == NO_BALLOT)
         has_no_leader |= member in tail.voters and tail.promised.ring_version < version
         if group.leader is not None or has_no_leader or message.term >= tail.promised:
             group.hurry(member)
-        elif member in tail.voters:
+        elif member in tail.voters and member != leader:
             self._node.peers.send(member, Accepted(version, tail.voters, tail.promised, 0, tail.last, True))
