@@ -17,14 +17,13 @@ def test_a_pop_closes_its_connection_after_the_earlier_replies():
     clients = Clients(3)
     other = clients.client(1)
     other.call("LPUSH", "b:jobs", "job")
-    for pop in "RPOP", "BRPOP", "MULTI", "EVAL", "EVALSHA":
+    for pop in "RPOP", "MULTI", "EVAL", "EVALSHA":
         worker = clients.client(2)
         digest = worker.call("SCRIPT", "LOAD", SCRIPT)
         clients.servers[2].is_stopping = True
         sent = {
             "RPOP": command("RPOP", "b:jobs"),
-            "BRPOP": command("BRPOP", "b:jobs", 0),
-            "MULTI": command("MULTI") + command("RPOP", "b:jobs") + command("EXEC"),
+            "MULTI": command("MULTI") + command("BRPOP", "b:jobs", 0) + command("EXEC"),
             "EVAL": command("EVAL", SCRIPT, 2, "b:jobs", "b:active"),
             "EVALSHA": command("EVALSHA", digest, 2, "b:jobs", "b:active"),
         }[pop]
@@ -43,6 +42,19 @@ def test_a_waiting_worker_gets_no_job():
     other.call("LPUSH", "b:jobs", "job")
     clients.cluster.world.run(1_000)
     assert worker.replies() == [] and other.call("RPOP", "b:jobs") == b"job"
+
+
+@pytest.mark.parametrize("node", [1, 2])
+def test_a_new_blocking_pop_waits_so_that_its_worker_can_finish_its_jobs(node):
+    clients = Clients(3)
+    worker, other = clients.client(node), clients.client(3)
+    other.call("LPUSH", "b:jobs", "job")
+    clients.servers[node].is_stopping = True
+    worker.connection.data_received(
+        command("BRPOP", "b:jobs", 0) + command("BLMOVE", "b:jobs", "b:active", "LEFT", "LEFT", 0)
+    )
+    clients.cluster.world.run(1_000)
+    assert worker.replies() == [] and not worker.transport.closed and other.call("LLEN", "b:jobs") == 1
 
 
 def test_a_transaction_that_was_queued_before_the_stop_runs_whole():

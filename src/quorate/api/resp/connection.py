@@ -588,7 +588,7 @@ class RespConnection(Client):
                         return self._end_pause(commands_run)
                     self._note_partial(commands_run)
                     return False
-                if refuses_pops and self.server.may_pop(arguments):
+                if refuses_pops and self._would_pop(arguments):
                     # The worker could not record its job in time. Libraries retry after a close, not after an error.
                     self.close_after_replies()
                     return False
@@ -606,6 +606,11 @@ class RespConnection(Client):
         self._pause_reading()
         self.count_memory()
         return False
+
+    def _would_pop(self, arguments: list[bytes]) -> bool:
+        """A blocking pop just waits while the node stops. If it closed, Celery would drop its prefetched jobs."""
+        waits = self.transaction is None and arguments[0][:1].upper() == b"B"
+        return not waits and self.server.may_pop(arguments)
 
     def _run(self, arguments: list[bytes]) -> None:
         name = arguments[0]
