@@ -97,6 +97,12 @@ def popping(take: queues.Take, reply_of: Callable[[Any], bytes], timeout_ms: flo
     return Request(take.keys, take_here, timeout_ms, take.kind, (take.target,), replies.null, pop=(take, encode))
 
 
+def _taken_by_command(ran: programs.Ran) -> Taken | None:
+    """Convert the result of `programs.run_without_blocking`."""
+    found = ran.taken()
+    return Taken(ran.replies[0], None if found is None else found.requeue) if ran.replies else None
+
+
 class BlockedClient:
     """The state machine of one blocking command. It stays in `connection.blocked` until it has replied."""
 
@@ -219,14 +225,20 @@ class BlockedClient:
     async def _take_at_leader(self, keys: list[Key], call: Call) -> Taken | None:
         """Periodic checks stay here, where they only read. So does a later key, which must yield to earlier ones."""
         request, is_check = self._request, bool(self._serving) and not self._serving[0].is_woken
-        if request.pop is None or is_check or keys[0] != request.keys[0] or not self._may_take():
+        if request.wanted is None or is_check or not self._may_take():
             raise Declined
-        take, encode = request.pop
-        ran = await programs.run_take(call, take._replace(keys=keys, skips_other_types=self._waited))
-        if taken := ran.popped or ran.moved:
-            return encode(taken)
-        self._seen = dict(zip(keys, ran.seen, strict=True))
-        return None
+        if request.pop is None:
+            ran, keys = await programs.run_without_blocking(call, request.keys), request.keys
+            taken = _taken_by_command(ran)
+        elif keys[0] != request.keys[0]:
+            raise Declined
+        else:
+            take, encode = request.pop
+            ran = await programs.run_take(call, take._replace(keys=keys, skips_other_types=self._waited))
+            taken = None if (found := ran.taken()) is None else encode(found)
+        if taken is None:
+            self._seen = dict(zip(keys, ran.seen, strict=True))
+        return taken
 
     async def _take(self, keys: list[Key], call: Call) -> Taken | None:
         workspace = call.workspace
@@ -422,8 +434,14 @@ def blocking(
 
     async def without_waiting(call: Call, request: Request) -> bytes:
         keys = [*request.keys, *request.other_keys]
-        run = atomically if request.wanted is None else taking
-        taken: Taken | None = await run(call, keys, lambda inside: request.take(inside, request.keys, False))
+
+        async def here(inside: Call) -> Taken | None:
+            return await request.take(inside, request.keys, False)
+
+        async def there(sending: Call) -> Taken | None:
+            return _taken_by_command(await programs.run_without_blocking(sending, keys))
+
+        taken = await (atomically(call, keys, here) if request.wanted is None else taking(call, keys, here, there))
         return request.null(call.resp3) if taken is None else taken.reply
 
     async def run(call: Call, given: list[bytes]) -> bytes:

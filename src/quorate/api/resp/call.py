@@ -22,6 +22,7 @@ from quorate.data import events, slices
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
 from quorate.data.types.queues import Moved, Popped
+from quorate.data.types.streams.undelivered import Deliveries
 from quorate.dynamo.requests import PutResult
 from quorate.values.requests import PutRequest
 
@@ -33,7 +34,7 @@ class Call(Session):
     """How many keys a page of SCAN should have, whatever its COUNT says."""
     selected: int | None = None
     """The database that the script of this command has selected, or None outside scripts."""
-    taken: list[Popped | Moved] | None = None
+    taken: list[Popped | Moved | Deliveries] | None = None
     """At a leader, collects what a single pop has taken, so that the client's node can requeue it."""
     library = b""
     """At a leader, the id of the code that the client's node has found for an FCALL."""

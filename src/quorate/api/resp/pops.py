@@ -280,7 +280,7 @@ async def pop_in_sequence(call: Call, keys: Sequence[Key], arguments: list[bytes
         with suppress(Declined):
             ran = await programs.run_in_sequence(sending, keys, arguments, False)
             replies.extend(ran.replies)
-            return ran.popped or ran.moved
+            return ran.taken()
         return None
 
     call.has_left = partial(_has_left, call.connection, call.database.clock.monotonic_ms())

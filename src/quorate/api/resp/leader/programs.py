@@ -25,6 +25,7 @@ from quorate.data.transactions import outbox
 from quorate.data.transactions.outbox import COMMITS, READS, WRITES, Submission
 from quorate.data.transactions.runner import WatchedKeyChanged
 from quorate.data.types.queues import Moved, Popped, Take
+from quorate.data.types.streams.undelivered import Deliveries
 from quorate.dynamo.versions.record import Context
 from quorate.interface.notifications.protocol import Event
 from quorate.metadata.users import User
@@ -75,9 +76,15 @@ class Ran(msgspec.Struct, array_like=True, gc=False):
     events: list[tuple[Key, list[Event]]] = []
     published: list[tuple[bytes, bytes, bool]] = []
     """The channel and message of each PUBLISH, and whether the channel is sharded."""
+    deliveries: bytes = b""
+    """What an XREADGROUP has delivered, as JSON, because MessagePack has no room for its ids."""
+
+    def taken(self) -> Popped | Moved | Deliveries | None:
+        return _decode_deliveries(self.deliveries) if self.deliveries else self.popped or self.moved
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
+_decode_deliveries: Final = msgspec.json.Decoder(Deliveries).decode
 _decode_ran: Final = msgspec.msgpack.Decoder(Ran).decode
 
 
@@ -107,6 +114,13 @@ async def run_commands(
 async def run_take(call: Call, take: Take) -> Ran:
     command = list(call.command) if call.connection.announces else None
     return await _send_alone(call, take.all_keys, False, Program(take, command=command))
+
+
+async def run_without_blocking(call: Call, keys: Sequence[Key]) -> Ran:
+    """Run the call's blocking command, as in a transaction. If it finds nothing, the result has the versions `seen`."""
+    if len(call.command) > _ARGUMENTS_MAX or not call.database.store.transactions().takes_batches():
+        raise Declined
+    return await _send_alone(call, keys, False, Program(command=list(call.command)))
 
 
 async def run_in_sequence(call: Call, keys: Sequence[Key], arguments: list[bytes], only_reads: bool) -> Ran:

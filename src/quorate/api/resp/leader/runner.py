@@ -7,7 +7,9 @@ from typing import Final
 
 import msgspec
 
+from quorate.api.resp import replies
 from quorate.api.resp.call import Call, encoded, execute
+from quorate.api.resp.command import BLOCKING
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.leader.programs import Program, Ran
 from quorate.api.resp.leader.single_requests import GET, PUT, run_request
@@ -19,6 +21,7 @@ from quorate.data.keys import Key, is_same_version
 from quorate.data.session import Failed, Session
 from quorate.data.transactions.at_leader import LeaderWorkspace, run_program
 from quorate.data.types.queues import Moved, Popped, Take
+from quorate.data.types.streams.undelivered import Deliveries
 from quorate.metadata.users import EVERYTHING, Account
 from quorate.values.transactions.protocol import LeaderKeys
 
@@ -125,6 +128,11 @@ async def _run(call: Call, program: Program) -> Ran | None:
         assert command.run is not None, "only data commands are sent"
         call.taken = None if command.group == "scripting" else []
         ran = Ran([encoded(await call.outcome(command.run(call, program.command)))])
+        if BLOCKING in command.flags:
+            call.pushed.clear()  # XREADGROUP writes its own keys, and must not await itself.
+        if BLOCKING in command.flags and ran.replies[0] == replies.null_array(call.resp3):
+            keys = dict.fromkeys(map(call.key, command.keys(program.command)))
+            return Ran(seen=[call.workspace.reads[key].context for key in keys])
         return _with_taken(ran, call.taken[0]) if call.taken else ran
     ran, size_bytes, ends_ms = Ran(), 0, clock.monotonic_ms() + limits.SCRIPT_COMMANDS_MS_MAX
     for arguments in program.commands:
@@ -145,8 +153,10 @@ async def _take(call: Call, take: Take) -> Ran:
     return _with_taken(Ran(), taken)
 
 
-def _with_taken(ran: Ran, taken: Popped | Moved) -> Ran:
-    if isinstance(taken, Moved):
+def _with_taken(ran: Ran, taken: Popped | Moved | Deliveries) -> Ran:
+    if isinstance(taken, Deliveries):
+        ran.deliveries = msgspec.json.encode(taken)
+    elif isinstance(taken, Moved):
         ran.moved = taken
     else:
         ran.popped = taken

@@ -19,14 +19,13 @@ from quorate.api.resp.commands.streams.syntax import (
 )
 from quorate.api.resp.options import INTEGER_MAX, integer_amount
 from quorate.base.errors import CallerError
-from quorate.base.failure import Failure
 from quorate.base.steps import Divided
 from quorate.data import slices
 from quorate.data.keys import Key, require_streams
-from quorate.data.session import Session
 from quorate.data.types import queues
 from quorate.data.types.streams import access, groups
 from quorate.data.types.streams.stored import Id, Stream, parse_id
+from quorate.data.types.streams.undelivered import Deliveries
 from quorate.values.elements.elements import STREAM
 
 _VALUES: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0}
@@ -146,7 +145,7 @@ class _GroupRead:
             await pause_among_keys(call, at)
             if await access.read(call, key, lambda stream: stream.group(self.group)) is None:
                 return Taken(no_key_or_group(name, self.group, " in XREADGROUP with GROUP option"))
-        found, deliveries = [], []
+        found, deliveries = [], Deliveries(self.group, [])
         for at, (name, key, after) in enumerate(streams):
             await pause_among_keys(call, at)
             if after is not None:
@@ -154,24 +153,17 @@ class _GroupRead:
                 found.append((name, await slices.stepped(call, entries_reply(own, call.resp3))))
             elif delivery := await access.update(call, key, self._deliver):
                 found.append((name, await slices.stepped(call, entries_reply(delivery.entries, call.resp3))))
-                deliveries.append((key, delivery))
-        return Taken(_reply(found, call.resp3), partial(self._requeue, deliveries)) if found else None
+                ids = [(entry_id, list[bytes]()) for entry_id, _ in delivery.entries]
+                deliveries.by_key.append((key, delivery._replace(entries=ids)))
+        if call.taken is not None:
+            call.taken.append(deliveries)
+        return Taken(_reply(found, call.resp3), deliveries.requeue) if found else None
 
     def _redeliver(self, after: Id, stream: Stream) -> Divided[list[tuple[Id, list[bytes] | None]]]:
         return groups.redeliver(stream, self.group, self._consumer, after, self._count)
 
     def _deliver(self, stream: Stream) -> Divided[groups.Delivery | None]:
         return groups.deliver(stream, self.group, self._consumer, self._count, self._acknowledged)
-
-    async def _requeue(self, deliveries: list[tuple[Key, groups.Delivery]], session: Session) -> Failure | None:
-        """Return undelivered entries to their group. If that fails, they stay pending, and other consumers can claim
-        them."""
-        for key, delivery in deliveries:
-            take_back = partial(groups.take_back, name=self.group, delivery=delivery)
-            undo = partial(access.update, key=key, function=take_back)
-            if failure := await queues.persistently(session, [key], undo):
-                return failure
-        return None
 
 
 def _xreadgroup(call: Call, arguments: list[bytes]) -> Request:
