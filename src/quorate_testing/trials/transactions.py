@@ -79,6 +79,7 @@ class TransactionTrial:
         await cluster.start_all()
         for bucket, more in zip(BUCKETS, ([], ["placement=together"]), strict=True):
             await ask(cluster.addresses()[0], cluster.password, "KV.BUCKET", bucket, "conflicts=none", *more)
+        await ask(cluster.addresses()[0], cluster.password, "CONFIG", "SET", "as_redis", "yes")
         for game in self._games:
             if not await converse(cluster.addresses()[0], cluster.password, game.opening()):
                 raise TrialError(f"a healthy cluster does not write {game.keys}")

@@ -9,6 +9,8 @@ from hiredis import ReplyError
 
 from quorate.base.limits import BATCH_REPLIES_BYTES_MAX
 from quorate.values.requests import ForwardPut
+from quorate.values.transactions.protocol import RUN_BATCH
+from tests.planted_bugs import caught
 from tests.unit.api.resp.outages import Outage
 from tests.unit.membership_cluster import JOIN
 from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
@@ -122,6 +124,13 @@ def test_a_pipeline_keeps_its_order_while_the_leader_changes(fault, after_ms):
 
 
 @pytest.mark.extended
+@pytest.mark.sources
+def test_a_batch_without_a_completion_record_is_caught():
+    with caught("a-repeated-batch-runs-again"):
+        a_repeated_batch_takes_effect_once()
+
+
+@pytest.mark.extended
 def test_a_pipeline_keeps_its_order_while_a_join_splits_its_group():
     cluster, keys = redis_cluster(), [f"b:{number}" for number in range(6)]
     cluster.wait_to_join(4)
@@ -170,6 +179,20 @@ def test_a_blocked_client_gets_an_element_before_its_producer_pops():
     cluster.world.run(10)
     assert cluster.client(2).pipeline(("RPUSH", "b:jobs", "job"), ("LPOP", "b:jobs")) == [1, None]
     assert worker.reply() == [b"b:jobs", b"job"]
+
+
+@pytest.mark.parametrize("block", [(), ("BLOCK", 0)])
+def test_a_consumer_group_reads_at_the_leader_and_gets_undelivered_entries_back(block):
+    cluster, read = redis_cluster(), ("XREADGROUP", "GROUP", "g", "ann", "COUNT", 1, *block, "STREAMS", "b:log", ">")
+    client = cluster.client(2)
+    client.pipeline(("XADD", "b:log", "7-1", "n", 1), ("XGROUP", "CREATE", "b:log", "g", 0))
+    cluster.sent.clear()
+    client.send(read)
+    cluster.world.run(1)
+    assert [message.request.step.action for *_, message in cluster.sent if type(message) is ForwardPut] == [RUN_BATCH]
+    client.hang_up()
+    cluster.world.run(1_000)
+    assert cluster.client(3).call(*read) == [[b"b:log", [[b"7-1", [b"n", b"1"]]]]]
 
 
 def test_events_and_messages_return_from_the_leader_once_and_in_order():

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from quorate.data.transactions.outbox import Sequence
 from quorate.node.consistent.groups import commits, executor, key_writes
 from quorate.node.consistent.groups.follower import Follower
 from quorate.node.consistent.groups.handover import Copier
@@ -18,12 +19,13 @@ from quorate.replica.registers.tail import Fate, Tail
 from quorate.replica.registers.tail_store import TailStore
 from quorate.values.registers.register_types import NO_BALLOT
 from quorate.values.registers.register_values import RegisterValue
+from quorate.values.transactions.protocol import RUN_BATCH
 from quorate_testing.sim.faults.kinds import BLACKOUT, FAILOVER, MEMBERSHIP
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registers import FAILOVERS, WHY, WIPED, with_registers
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
-from quorate_testing.sim.transactions.features import APPENDS, BACKUP, CONTENTION
+from quorate_testing.sim.transactions.features import APPENDS, BACKUP, CONTENTION, PIPELINES
 
 CHECKS: Final = ("serial", "bank", "atomic", "register")
 CHANGING: Final = with_registers(seconds=8, nodes=4, faults=(MEMBERSHIP,))
@@ -33,6 +35,7 @@ _transactions: Final = partial(
 ONE_GROUP: Final = _transactions(nodes=3, faults=())
 STALE_COPIES: Final = _transactions(seconds=3, nodes=3, clients=12, faults=(FAILOVER,))
 DARK: Final = _transactions(nodes=3, durability="os", faults=(BLACKOUT,))
+PIPELINED: Final = replace(ONE_GROUP, features=(PIPELINES, CONTENTION))
 BACKED_UP: Final = replace(ONE_GROUP, seconds=0.5, features=(APPENDS, CONTENTION, BACKUP))
 SCENARIO: Final = "it needs faults within milliseconds of a write; a scenario covers it"
 
@@ -203,6 +206,25 @@ def a_refused_early_reply_is_passed_on(patches: Patches) -> None:
 @mutant("A program that the leader declines keeps the writes that it has made.", CHECKS, ONE_GROUP, WHY)
 def a_declined_program_keeps_its_writes(patches: Patches) -> None:
     patches.replace(GroupKeys, "roll_back", lambda self, savepoint: None)
+
+
+@mutant("A leader runs a repeated batch again.", ("pipeline",), PIPELINED, WHY, SCENARIO)
+def a_repeated_batch_runs_again(patches: Patches) -> None:
+    def complete(self: Any, delivery: Any, request: Any, result: Any) -> None:
+        if request.step is None or request.step.action != RUN_BATCH:
+            genuine(self, delivery, request, result)
+
+    genuine = patches.replace(RegisterValue, "complete", complete)
+
+
+@mutant("A connection's commands are sent while an earlier one still runs on its node.", ("pipeline",), PIPELINED, WHY)
+def a_sequence_passes_a_declined_command(patches: Patches) -> None:
+    def resume(self: Any, taken: list[Any], results: list[Any]) -> None:
+        self.unanswered -= len(results)
+        genuine(self, taken, results)
+        self.unanswered += len(results)
+
+    genuine = patches.replace(Sequence, "resume", resume)
 
 
 @mutant("A commit in one round does not check the keys that it has only read.", CHECKS, STALE_COPIES, WHY)

@@ -72,6 +72,11 @@ class Table:
         self.counts: dict[str, int] = {}
         self.violations: list[Violation] = []
 
+    def must_stay(self, began_us: int, ended_us: int) -> bool:
+        """True if an acknowledged write of one key must be there now. A backup lacks later ones, and a blackout may
+        take earlier ones."""
+        return began_us > self.blackout_us and (self.backup_began_us is None or ended_us < self.backup_began_us)
+
     def count(self, what: str) -> None:
         self.counts[what] = self.counts.get(what, 0) + 1
 

@@ -74,9 +74,7 @@ class Pipelines:
             answer = yield from table.command("MGET", *chain.keys)
             if not answer.ok:
                 return False
-            # A backup may lack later writes, and a blackout may take acknowledged writes of single keys.
-            is_late = table.backup_began_us is not None and chain.ended_us >= table.backup_began_us
-            must_stay = not is_late and chain.began_us > table.blackout_us
+            must_stay = table.must_stay(chain.began_us, chain.ended_us)
             for key, outcome, value in zip(chain.keys, chain.outcomes, answer.value, strict=True):
                 if value is None and outcome == OK and must_stay:
                     table.violated(CHECK, f"the acknowledged increment of {key} is lost")

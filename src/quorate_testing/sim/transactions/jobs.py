@@ -1,0 +1,73 @@
+"""Producers and blocked workers of a job queue, on a cluster with `as_redis`. No job is lost, repeated or incomplete.
+
+A producer pipelines a job's data and the push of its name. A worker blocks until it can move a name to the list of
+taken jobs, and then reads the data.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Final, NamedTuple
+
+from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Outcome
+from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table, Words
+
+CHECK: Final = "pipeline"
+JOBS_PER_PIPELINE: Final = 2
+
+
+class Job(NamedTuple):
+    began_us: int
+    ended_us: int = 0
+    stored: Outcome = UNKNOWN
+    pushed: Outcome = UNKNOWN
+
+
+class Jobs:
+    def __init__(self, table: Table, bucket: str = BUCKETS[1]) -> None:
+        self._table = table
+        self._jobs: dict[str, Job] = {}
+        self._incomplete: list[str] = []
+        """The jobs that a worker has taken before their data was there."""
+        self.keys = self._waiting, self._taken, self._data = [f"{bucket}:{name}" for name in ("todo", "taken", "data")]
+
+    def opening(self) -> Dialogue[bool]:
+        return (yield from self._table.command("HSET", self._data, "none", "1")).ok
+
+    def turn(self, rng: SeededRng) -> Dialogue[object]:
+        return self._produce() if rng.chance(0.3) else self._work(rng.choice(("0.05", "0.5")))
+
+    def _produce(self) -> Dialogue[None]:
+        table = self._table
+        names, began_us = [f"job{next(table.numbers)}" for _ in range(JOBS_PER_PIPELINE)], table.now_us()
+        commands: list[Words] = []
+        for name in names:
+            self._jobs[name] = Job(began_us)
+            commands += [("HSET", self._data, name, "1"), ("RPUSH", self._waiting, name)]
+        answers = yield from table.pipeline(commands)
+        for name, stored, pushed in zip(names, answers[::2], answers[1::2], strict=True):
+            self._jobs[name] = Job(began_us, table.now_us(), stored.outcome, pushed.outcome)
+
+    def _work(self, timeout_s: str) -> Dialogue[None]:
+        name = (yield from self._table.command("BLMOVE", self._waiting, self._taken, "LEFT", "RIGHT", timeout_s)).value
+        if name is not None and (yield from self._table.command("HEXISTS", self._data, name)).value == 0:
+            self._incomplete.append(name)
+
+    def audit(self, table: Table) -> Dialogue[bool]:
+        lists = [("LRANGE", key, "0", "-1") for key in (self._waiting, self._taken)]
+        answer = yield from table.multi([*lists, ("HKEYS", self._data)])
+        if not answer.ok:
+            return False
+        waiting, taken, with_data = answer.value
+        copies = Counter([*waiting, *taken])
+        for name, job in self._jobs.items():
+            if copies[name] > (job.pushed != FAILED):
+                table.violated(CHECK, f"{name} is queued {copies[name]} times after a push that ended '{job.pushed}'")
+            if not table.must_stay(job.began_us, job.ended_us):
+                continue
+            if job.pushed == OK and not copies[name]:
+                table.violated(CHECK, f"{name} is lost")
+            if name in self._incomplete and (job.stored == OK or name in with_data):
+                table.violated(CHECK, f"a worker took {name} before its data was there")
+        return True
