@@ -1,8 +1,8 @@
 """The processor time that nodes spend on each key in bulk work: a count, an export, an index, a join and its clean-up.
 
-    python benchmarks/upkeep.py [--keys 100000] [--conflicts siblings] [--python PYTHON]
+    python benchmarks/upkeep.py [--keys 100000] [--conflicts siblings]
 
-Three nodes hold JSON documents of 100 bytes, and serve no clients. To measure another release, pass its interpreter.
+Three nodes hold JSON documents of 100 bytes, and serve no clients. `large_store.py` compares with another release.
 """
 
 from __future__ import annotations
@@ -74,9 +74,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--keys", type=int, default=100_000)
     parser.add_argument("--conflicts", default="siblings")
-    parser.add_argument("--python", default=QUORATE[0])
     options, founders = parser.parse_args(), ("n1", "n2", "n3")
-    QUORATE[0] = options.python
     with tempfile.TemporaryDirectory() as folder:
         fleet = Fleet(Path(folder) / "cluster")
         try:
