@@ -5,7 +5,7 @@
 Three nodes with n=3 serve Redis's SET and GET with values of 100 bytes, 64 requests in flight. Ordinary clients have
 one request on each connection, and pipelining clients 16. Requests go to any node, as from clients that do not know the
 ring. The cases take turns, so other load on the machine affects all of them alike. Processor time is that of all nodes,
-without the load generator.
+without the load generator. Ordinary clients then send a half and a tenth of their peak rate, at random times.
 
 Then one node with n=1 stores keys of 16 bytes with random values, which do not compress, and is stopped.
 """
@@ -15,6 +15,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
+import random
 import statistics
 import tempfile
 import time
@@ -30,8 +31,8 @@ import quorate.aio
 IN_FLIGHT = 64
 KEYS = 2_048
 VALUE_BYTES = 100
-DEPTHS = (1, 16)
-"""Requests in flight on each connection."""
+LOADS = {"pipelined": (16, 0.0), "peak": (1, 0.0), "half": (1, 0.5), "tenth": (1, 0.1)}
+"""The requests in flight on each connection, and the share of the peak rate to send (0 for no limit)."""
 BUCKETS: dict[str, dict[str, Any]] = {"default": {}, "r=1": {"r": 1}, "conflicts=none": {"conflicts": "none"}}
 CASES = (("SET", "default"), ("GET", "default"), ("GET", "r=1"), ("SET", "conflicts=none"), ("GET", "conflicts=none"))
 
@@ -65,16 +66,17 @@ async def requests(nodes: Nodes, rounds: int, seconds: float) -> None:
             bucket = db.bucket(bucket_name(kind))
             await bucket.configure(n=3, **settings)
             await asyncio.gather(*(bucket.put(str(key), os.urandom(VALUE_BYTES)) for key in range(KEYS)))
-    found: dict[tuple[str, str, int], list[tuple[float, float, int]]] = {}
+    found: dict[tuple[str, str, str], list[tuple[float, float, int]]] = {}
     for _ in range(rounds):
-        for depth in DEPTHS:
+        for load, (depth, share) in LOADS.items():
             for command, kind in CASES:
-                result = await measure(nodes, command, bucket_name(kind).encode(), depth, seconds)
-                found.setdefault((command, kind, depth), []).append(result)
-    for (command, kind, depth), results in found.items():
+                rate = share and share * found[command, kind, "peak"][-1][1]
+                result = await measure(nodes, command, bucket_name(kind).encode(), depth, rate, seconds)
+                found.setdefault((command, kind, load), []).append(result)
+    for (command, kind, load), results in found.items():
         cpu_us, rates, errors = zip(*results, strict=True)
         say(
-            f"{command} {kind:14} {depth:2} per connection: {statistics.median(rates):6.0f} per second, "
+            f"{command} {kind:14} {load:9}: {statistics.median(rates):6.0f} per second, "
             f"{statistics.median(cpu_us):.0f} µs each ({min(cpu_us):.0f} to {max(cpu_us):.0f}), {sum(errors)} errors"
         )
 
@@ -83,7 +85,9 @@ def bucket_name(kind: str) -> str:
     return "capacity-" + kind.replace("=", "-")
 
 
-async def measure(nodes: Nodes, command: str, bucket: bytes, depth: int, seconds: float) -> tuple[float, float, int]:
+async def measure(
+    nodes: Nodes, command: str, bucket: bytes, depth: int, rate: float, seconds: float
+) -> tuple[float, float, int]:
     """(processor time of all nodes per request in µs, requests per second, errors)"""
     until = time.monotonic() + seconds
     connections = IN_FLIGHT // depth
@@ -97,7 +101,11 @@ async def measure(nodes: Nodes, command: str, bucket: bytes, depth: int, seconds
         # Each connection has its own keys, so writes do not compete.
         names = [b"%b:%d" % (bucket, key) for key in range(number, KEYS, connections)]
         commands = cycle([encoded(command.encode(), name, *value) for name in names])
+        due = time.monotonic()
         while time.monotonic() < until:
+            if rate:
+                due += random.expovariate(rate / connections)
+                await asyncio.sleep(min(due, until) - time.monotonic())
             writer.write(b"".join(islice(commands, depth)))
             for _ in range(depth):
                 line = await reader.readuntil(b"\r\n")
