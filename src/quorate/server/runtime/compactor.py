@@ -19,6 +19,7 @@ from quorate.base.limits import (
     LOG_BYTES_IDLE_MAX,
     MIB,
 )
+from quorate.base.ports import Space
 from quorate.base.read_only import Cause
 from quorate.interface.reports.compaction import CompactionPolicy, Usage
 from quorate.node.node import Node
@@ -97,7 +98,7 @@ class Compactor:
         requested = self._requested
         try:
             if requested != self._served:
-                self._compact(self._show)
+                self._compact(self._show, lambda: True)
             elif not self._has_failed():
                 self._tidy()
         except StorageError as error:
@@ -122,9 +123,10 @@ class Compactor:
             self._sweep_seen = sweep
             self._policy.on_sweep(sweep[1], usage)
         if self._policy.is_due(usage) and time.monotonic() >= self._rest_until_s:
-            self._compact(lambda _: None)
+            self._compact(lambda _: None, lambda: self._policy.is_due(self.usage))
 
-    def _compact(self, show: Callable[[dict[str, Any]], None]) -> None:
+    def _compact(self, show: Callable[[dict[str, Any]], None], needs_records: Callable[[], bool]) -> None:
+        """Compact the bookkeeping and the hints, and then the records, which cost far more, if `needs_records()`."""
         began_s, before = time.monotonic(), self._space.usage()
         figures = _begun(before)
         show(figures)
@@ -132,6 +134,8 @@ class Compactor:
         self._space.flush()
         slices = self._space.slices()
         for done, part in enumerate(slices, start=1):
+            if part[:2] == (Space.DATA, None) and not needs_records():
+                break
             self._space.compact(part)
             self._refuse_if_ended()
             self.usage = self._space.usage()

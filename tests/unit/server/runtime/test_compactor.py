@@ -64,6 +64,18 @@ def test_delivered_hints_give_back_their_space(engine: RocksDbEngine, compactor:
 
 
 @pytest.mark.extended
+def test_removed_bookkeeping_does_not_rewrite_the_records(engine: RocksDbEngine, compactor: Compactor) -> None:
+    fill(engine, compactor)
+    records = {name for name, size_bytes in engine.tables().items() if size_bytes > MIB}
+    for value in (b"row", None):
+        engine.write([(Space.META, b"%d" % number, value) for number in range(100)])
+        engine.space().flush()
+    compactor.check()
+    assert (compactor.compactions, compactor.usage.removals) == (1, 0)
+    assert records and records <= engine.tables().keys()
+
+
+@pytest.mark.extended
 def test_values_under_tombstones_give_back_their_space_after_a_sweep(
     engine: RocksDbEngine, compactor: Compactor
 ) -> None:
