@@ -164,6 +164,21 @@ def test_a_change_right_after_a_power_failure_waits_for_the_votes() -> None:
     assert isinstance(decide(cluster, 1, b"b", ttl="60"), Admin)
 
 
+@pytest.mark.extended
+def test_a_power_failure_renews_the_ring_at_most_once_for_each_member() -> None:
+    cluster = SmallCluster(anti_entropy=True)
+    assert isinstance(decide(cluster, 1, b"b", conflicts="none"), Admin)
+    cluster.world.run(10_000)
+    before = cluster.nodes[1].view.version
+    for number in (1, 2, 3):
+        cluster.kill(number)
+        cluster.engines[number].lose_power()
+    for number in (1, 2, 3):
+        cluster.join(number)
+    cluster.world.run(6 * SETTLED_MS)
+    assert 1 <= cluster.nodes[1].view.version - before <= 3
+
+
 @pytest.mark.parametrize("lost", ["its votes", "nothing"])
 @pytest.mark.parametrize(
     ("level", "witness"), [(10, Witness.SILENT), (11, Witness.DISAGREES)], ids=["0.11", "declared"]

@@ -73,6 +73,7 @@ class _Request:
 
     change: Change
     done: Decided
+    awaits_vote: bool
     attempts: int = 0
     sent: bool = False
     """True once the change was sent to the voters. From then on, another proposer may complete it."""
@@ -101,17 +102,20 @@ class RingDecisions(Component):
     def deciding(self) -> bool:
         return self._current is not None
 
-    def decide(self, change: Change, done: Decided) -> None:
-        """Propose `change`. Calls `done(None)` once this node uses the resulting ring, or else `done(failure)`."""
+    def decide(self, change: Change, done: Decided, awaits_vote: bool = False) -> None:
+        """Propose `change`. Calls `done(None)` once this node uses the resulting ring, or else `done(failure)`.
+
+        After a reboot, the change fails until this node has its vote again, unless it `awaits_vote`.
+        """
         if len(self._waiting) >= WAITING_MAX:
             done(Failure("overloaded", "too many ring changes are queued. Try again later", [], 1_000))
             return
-        self._waiting.append(_Request(change, done))
+        self._waiting.append(_Request(change, done, awaits_vote))
         self._next()
 
     def decided(self, change: Change) -> Wait[Failure | None]:
-        """Propose `change`, and wait for the result. This is `decide` for coroutines."""
-        return Wait(lambda resume: self.decide(change, resume))
+        """Propose `change`, and wait for the result. This is `decide` for coroutines, with `awaits_vote`."""
+        return Wait(lambda resume: self.decide(change, resume, awaits_vote=True))
 
     async def apply(self, change: Change) -> Failure | None:
         """Decide an operator's `change`, and wait until all reachable members use it."""
@@ -177,7 +181,7 @@ class RingDecisions(Component):
             self._give_up(request, base, Failure("caller", str(error)))
             return
         except Unavailable as error:
-            if self._votes_soon() and request.attempts + 1 < ATTEMPTS_MAX:
+            if request.awaits_vote and self._votes_soon() and request.attempts + 1 < ATTEMPTS_MAX:
                 request.attempts += 1
                 self._retry(request)
             else:
