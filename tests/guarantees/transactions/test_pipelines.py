@@ -92,6 +92,15 @@ def test_a_command_that_the_leader_does_not_run_keeps_its_place(between):
     assert client.replies()[::2] == counts(3)
 
 
+def a_declined_script_holds_back_later_commands():
+    declined = ("EVAL", "redis.call('DBSIZE') return redis.call('INCR', KEYS[1])", 1, "b:x")
+    assert redis_cluster().client(2).pipeline(declined, ("INCR", "b:x"), declined, ("GET", "b:x")) == [1, 2, 3, b"3"]
+
+
+def test_a_declined_script_holds_back_later_commands():
+    a_declined_script_holds_back_later_commands()
+
+
 def test_a_function_is_loaded_before_the_next_command_calls_it():
     library = "#!lua name=lib\nredis.register_function('up', function(keys) return redis.call('INCR', keys[1]) end)"
     cluster, call = redis_cluster(), ("FCALL", "up", 1, "b:x")
@@ -125,7 +134,9 @@ def test_a_pipeline_keeps_its_order_while_the_leader_changes(fault, after_ms):
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_batch_without_a_completion_record_is_caught():
+def test_each_scenario_notices_its_bug():
+    with caught("a-sequence-passes-a-declined-command"):
+        a_declined_script_holds_back_later_commands()
     with caught("a-repeated-batch-runs-again"):
         a_repeated_batch_takes_effect_once()
 

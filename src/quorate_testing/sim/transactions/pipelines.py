@@ -17,8 +17,8 @@ CHECK: Final = "pipeline"
 LENGTH: Final = 4
 READ_TIMES: Final = 4
 INCREMENT: Final = "return redis.call('INCR', KEYS[1])"
-DECLINED_INCREMENT: Final = "redis.call('RANDOMKEY') " + INCREMENT
-"""A leader cannot list keys, so this runs on the client's node."""
+DECLINED_INCREMENT: Final = "redis.call('PUBSUB', 'NUMPAT') " + INCREMENT
+"""A leader cannot ask other nodes, so this runs on the client's node."""
 
 
 @dataclass
