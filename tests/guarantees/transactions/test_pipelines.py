@@ -224,6 +224,27 @@ def test_events_and_messages_return_from_the_leader_once_and_in_order():
     assert not cluster.counter("transactions_declined")
 
 
+def test_the_inquiry_about_a_batch_announces_only_the_writes_of_that_batch():
+    cluster = redis_cluster()
+    cluster.client(2).call("CONFIG", "SET", "notify-keyspace-events", "EA")
+    listener, client = cluster.client(3), cluster.client(1)
+    listener.call("PSUBSCRIBE", "*")
+    outage = Outage(cluster, done=True)
+    client.send(("SET", "b:x", 1), ("INCR", "c:y"))
+    cluster.world.run(300)
+    outage.end()
+    assert client.replies() == [b"OK", 1]
+    assert [key for *_, key in listener.pushed()] == [b"b:x", b"c:y"]
+
+
+def test_pipelined_commands_count_as_requests():
+    cluster = redis_cluster()
+    measures = cluster.nodes[1].load.measures
+    before = measures.puts["ok"], measures.gets["ok"]
+    cluster.client(2).pipeline(*counting(2), *[("GET", "b:x")] * 4)
+    assert (measures.puts["ok"] - before[0], measures.gets["ok"] - before[1]) == (6, 4)
+
+
 def test_batch_keys_appear_in_no_listing_or_feed():
     cluster = redis_cluster()
     client = cluster.client(2)

@@ -39,6 +39,7 @@ class InDoubtCommit:
         """Ask for the outcome while `is_wanted()`. Returns a failure if it can never be known, or None if not yet."""
         transactions = self._database.store.transactions()
         session = Session(self._database)  # The commit's own session may end first.
+        session.announces = False  # An inquiry looks like a delete, but changes nothing.
         while is_wanted():
             await session.pause(min(max(self._age_ms() / 4, _ASK_AFTER_MS), _ASK_AFTER_MS_MAX))
             self._request = transactions.inquiry(self._request)

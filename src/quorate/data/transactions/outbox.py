@@ -264,5 +264,7 @@ def _joins(part: _Batch, batch: _Batch, bytes_max: int) -> bool:
 def _results_after(failure: Failure, kind: int, count: int, stalled_ms: float) -> list[Result]:
     """After a refusal of their batch, the first of `count` commands runs on this node, which retries it or finds the
     exact error. During a long outage they all fail, instead of timing out one after the other."""
-    is_outage = failure.kind in ("unavailable", "overloaded") and stalled_ms > limits.PIPELINE_PATIENCE_MS
-    return [failure] * count if is_outage or (failure.kind == "unknown" and kind != READS) else [None]
+    if failure.kind in ("unavailable", "overloaded") and stalled_ms > limits.PIPELINE_PATIENCE_MS:
+        # Without a hint to retry, because the commands would all do so at once, in any order.
+        return [Failure(failure.kind, failure.message, failure.missing)] * count
+    return [failure] * count if failure.kind == "unknown" and kind != READS else [None]

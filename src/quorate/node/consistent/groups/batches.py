@@ -14,8 +14,11 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import CallerError
+from quorate.base.keyspace import split_storage_key
 from quorate.base.limits import BATCH_PROGRAMS_MAX, BATCH_REPLIES_BYTES_MAX, ONE_ROUND_WRITES_BYTES_MAX
 from quorate.base.ports import Clock
+from quorate.base.traffic import LARGE_PUT_BYTES
+from quorate.dynamo.load import Load
 from quorate.dynamo.requests import Outcome, PutResult
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
@@ -44,7 +47,7 @@ class BatchRun:
         self._ends_ms = clock.monotonic_ms() + _BATCH_MS_MAX
         self._outcomes: list[Outcome] = []
         self._has_run = False
-        self._replies_bytes = 0
+        self._replies_bytes = self._writers = self._readers = 0
         self.is_held = False
         """True if the batch has only one sequence, whose first program must wait for another transaction."""
 
@@ -95,6 +98,8 @@ class BatchRun:
             return None
         keys.keep_program(changed)
         self._has_run = True
+        self._writers += bool(changed)
+        self._readers += not changed
         self._replies_bytes += len(reply)
         return reply
 
@@ -117,3 +122,13 @@ class BatchRun:
                 holder.advance()
             holder.complete(self._delivery, request, result)
         return result, writes
+
+    def count(self, load: Load, writes: list[KeyWrite]) -> None:
+        """Report the programs as requests, and the keys that may have grown. The batch itself counts as one put."""
+        load.measures.puts["ok"] += max(0, self._writers - 1)
+        load.measures.gets["ok"] += self._readers
+        for write in writes[1:]:
+            record = write.value.record
+            if write.body and record is not None and (record.elements or len(write.body) >= LARGE_PUT_BYTES):
+                partition, bucket, key = split_storage_key(write.key)
+                load.traffic.note_write(partition, bucket, key, len(write.body), True)

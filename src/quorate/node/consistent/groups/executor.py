@@ -269,6 +269,8 @@ class Executor:
             return self._wait_for_keys(job, keys.unloaded)
         result, writes = keys.conclude(request, delivery, reply) if batch is None else batch.conclude(request)
         self._append(leader, job, result, [write.key for write in writes], writes)
+        if batch is not None:
+            batch.count(node.load, writes)
         return True
 
     def _wait_for_keys(self, job: Job, unloaded: list[bytes]) -> bool:
