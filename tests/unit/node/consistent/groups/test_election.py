@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.dynamo.quorum.messages import ForwardReply
-from quorate.replica.registers.messages import LoadAsk
+from quorate.replica.registers.messages import Hurry, LoadAsk
 from tests.planted_bugs import caught
 from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
 
@@ -58,6 +58,17 @@ def test_a_node_that_keeps_stalling_loses_the_lead_once():
         cluster.world.run(5)
         takeovers += write_for(cluster, 200)
     assert takeovers <= 2 and cluster.leaders() != [1], "both healthy voters may have tried at the same moment"
+
+
+def test_a_request_for_help_from_before_a_takeover_deposes_nobody():
+    """A stalled node may learn the new term from the third voter before it reads the new leader's old messages."""
+    cluster = GroupCluster()
+    old_term = cluster.nodes[2].groups.groups[GROUP].tail.promised
+    cluster.nodes[2].groups.groups[GROUP].take_over()
+    write_for(cluster, 200, (2,))
+    cluster.nodes[2].peers.send(1, Hurry(old_term.ring_version, GROUP, old_term))
+    cluster.world.run(100)
+    assert cluster.leaders() == [2]
 
 
 def test_the_first_voter_takes_the_lead_back_only_after_its_stalls_have_ended():
