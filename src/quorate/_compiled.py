@@ -26,7 +26,10 @@ from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleS
 from importlib.util import source_hash, spec_from_file_location
 from pathlib import Path
 from types import ModuleType
-from typing import Final
+
+TYPE_CHECKING = False  # As in `__init__.py`.
+if TYPE_CHECKING:
+    from typing import Final
 
 PACKAGE_PATH: Final = Path(__file__).parent
 BUILDS_PATH: Final = PACKAGE_PATH / "compiled"
@@ -125,20 +128,20 @@ def build_path() -> Path:
     return BUILDS_PATH / source_hash(b"".join(digests)).hex()
 
 
-def _reason_for_sources(build: Path) -> str:
+def _reason_for_sources(build: Path | None) -> str:
     """Why the sources run; empty if the compiled modules do."""
-    if not BUILDS_PATH.exists():
+    if build is None:
         return "not compiled"
     if os.environ.get("QUORATE_PURE") == "1":
         return "QUORATE_PURE=1"
     return "" if build.exists() else "changed since they were compiled"
 
 
-_BUILD_PATH = build_path()
+_BUILD_PATH = build_path() if BUILDS_PATH.exists() else None
 REASON_FOR_SOURCES: Final = _reason_for_sources(_BUILD_PATH)
 COMPILED: Final = not REASON_FOR_SOURCES
 """Do the compiled modules run?"""
 BUILD: Final = "compiled" if COMPILED else f"pure Python: {REASON_FOR_SOURCES}"
 
-if COMPILED:
+if COMPILED and _BUILD_PATH:
     sys.meta_path.insert(0, CompiledModules(_BUILD_PATH))
