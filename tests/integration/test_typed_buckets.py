@@ -108,6 +108,27 @@ def test_get_and_update_merge_siblings(with_each_client):
 
 
 @pytest.mark.parametrize("kind", KINDS)
+def test_update_keeps_the_fields_of_a_newer_application(with_each_client, kind):
+    def add_item(order):
+        order.items.add("b")
+        return order
+
+    async def scenario(db, name):
+        plain, orders = db.bucket(name), db.bucket(name, type=kind, merge=lambda a, b: a)
+        await plain.put("k", {**msgspec.to_builtins(FIELDS), "coupon": "SALE"})
+        await orders.update("k", add_item, ttl=60)
+        stored = (await plain.get("k")).value
+        assert (stored["coupon"], sorted(stored["items"])) == ("SALE", ["a", "b"])
+        assert await plain.ttl("k") > 0
+        await plain.put("k", {**stored, "coupon": "FREE"}, context="")
+        with pytest.raises(WrongType, match=r"'k'.*coupon"):
+            await orders.update("k", add_item)
+        assert len(await plain.get("k")) == 2
+
+    with_each_client(scenario)
+
+
+@pytest.mark.parametrize("kind", KINDS)
 def test_a_value_that_does_not_fit_names_its_key_and_field_and_stays(with_each_client, kind):
     async def scenario(db, name):
         stored = {**msgspec.to_builtins(FIELDS), "placed": "confidential"}
@@ -170,6 +191,8 @@ def test_types_apply_in_transactions_queries_feeds_and_maps(shared_node):
         for wrong in ({"codec": Cart}, {"type": "Cart"}, {"type": Cart()}, {"merge": 1}):
             with pytest.raises(CallerError):
                 db.bucket("everywhere", **wrong)
+        with pytest.raises(CallerError, match="Bucket"):
+            db.transaction(lambda tx: tx.bucket(carts))
     assert quorate.aio.TypedBucket[Cart].__origin__ is quorate.aio.Bucket[Cart].__origin__
 
 

@@ -20,11 +20,12 @@ from quorate.client.calls.batches import read_all, write_all
 from quorate.client.options import SEEDS_DEFAULT, connection_options, traced
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
 from quorate.client.type_variables import Read, Written
-from quorate.client.typed import codec_of
-from quorate.client.values import Codec, Got, Merging, got_of_reply, merged_value, not_met
+from quorate.client.typed import codec_of, encode_update
+from quorate.client.values import JSON_TYPE, Codec, Got, Merging, got_of_reply, merged_value, not_met
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key, Seconds
 from quorate.client.wire.protocol import Command
+from quorate.dynamo.ring.buckets import ALL_REGIONS
 from quorate.dynamo.ring.ring import Ring
 
 if TYPE_CHECKING:
@@ -35,8 +36,14 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 KeyT = TypeVar("KeyT", bound=Key)
 
-_CONVERSION_POLL_S = 0.1
-_CONVERSION_POLLS_MAX = 6_000
+_CHANGE_POLL_S = 0.1
+_CHANGE_POLLS_MAX = 6_000
+_POLLS_PER_STATUS = 20
+_RING_POLLS_MAX = 20
+_GRADUAL_PROPERTIES = ("n", "r", "w", "conflicts", "regions", "placement")
+"""These change only when the replicas have the data."""
+_UNSHOWN = {"regions": ALL_REGIONS, "placement": "spread"}
+"""The values of the properties that a node leaves out of its reply."""
 _RETURNED_NONE = "the function given to update returned None: return the new value, or delete the key"
 _ALWAYS_OUTRUN = (
     "the update was not done: other clients have changed the key before each attempt could write. Repeat it, allow "
@@ -328,6 +335,9 @@ class Bucket(Generic[Written, Read]):
         bucket's, and raise `SiblingsError` if there is none. `ttl` works as in `put`: the old value's expiry is not
         kept. After `OutcomeUnknown`, call its `retry()`, because another `update` might apply the change twice.
 
+        Stored fields that the bucket's type lacks are kept. `WrongType` is raised if siblings differ in such a field,
+        or if `change` alters an item of a list that has one.
+
         In a `conflicts=none` bucket, the update is atomic. If another client writes first, `change` is called again
         with the new value, so it should have no side effects. If that goes on for `timeout_ms` (by default a minute),
         `ConditionNotMet` is raised, and nothing is written.
@@ -377,7 +387,7 @@ class Bucket(Generic[Written, Read]):
                 if value is None:
                     raise CallerError(_RETURNED_NONE)
                 try:
-                    await self._replace(key, value, got.context, ttl, time)
+                    await self._replace(key, value, got, ttl, time)
                     return value
                 except ConditionNotMet as error:
                     pause_ms = time.pause_ms(monotonic() * 1000, error.got.context)
@@ -396,11 +406,18 @@ class Bucket(Generic[Written, Read]):
             return False
         return found["conflicts"] == "siblings" and not found["strict"] and "becomes" not in found
 
-    async def _replace(self, key: Key, value: Any, context: str, ttl: Seconds | None, time: UpdateTime) -> None:
+    async def _replace(self, key: Key, value: Any, got: Got, ttl: Seconds | None, time: UpdateTime) -> None:
         """Write the result of an update. If it times out behind other writes of the key, retry with more time."""
+        context, data = got.context, encode_update(self._codec, value, got, key)
         timeout_ms = time.left_ms(monotonic() * 1000)
         try:
-            await self.put(key, value, context, ttl=ttl, timeout_ms=timeout_ms)
+            if data is None:
+                await self.put(key, value, context, ttl=ttl, timeout_ms=timeout_ms)
+            else:
+                command = commands.put_command(
+                    self._name, key, data, commands.operation_id(), context, None, ttl, JSON_TYPE, None, False
+                )
+                await self._write(command, key, self._codec, timeout_ms)
         except OutcomeUnknown as error:
             if not (time.blames_crowd(monotonic() * 1000) or (time.renews and await self._has_changed(key, context))):
                 raise
@@ -523,21 +540,42 @@ class Bucket(Generic[Written, Read]):
 
         `conflicts` is "siblings", "lww" or "none". A property that is None follows the cluster's defaults again.
 
-        Changing `conflicts` takes longer in a large bucket. The call waits up to ten minutes for it, after which the
-        result has the field "becomes". Raises `Unavailable` if the change is aborted.
+        The call waits until the change applies, which takes longer in a large bucket. After ten minutes, or if the
+        change has to wait for a node that is down, the result has the pending values in its field "becomes". Raises
+        `Unavailable` if the change is aborted.
         """
         found = await document(self._calls, commands.bucket_command(self._name, changes))
-        wanted = found.get("becomes", {}).get("conflicts") if "conflicts" in changes else None
-        for _ in range(_CONVERSION_POLLS_MAX if wanted else 0):
-            await self._calls.sleep(_CONVERSION_POLL_S)
-            found = await self.properties()
-            if found["conflicts"] == wanted:
-                # Wait once more, because the other nodes switch a moment after the one that answered.
-                await self._calls.sleep(_CONVERSION_POLL_S)
+        wanted = found.get("becomes")
+        if not wanted or changes.keys().isdisjoint(_GRADUAL_PROPERTIES):
+            return found
+        name = {"bucket": found["bucket"]} if "bucket" in found else {}
+        for poll in range(_CHANGE_POLLS_MAX):
+            # The nodes abort a change of `conflicts` that lacks a member. Other changes wait for its return.
+            if "conflicts" not in wanted and poll % _POLLS_PER_STATUS == 0 and None in await self._ring_versions():
+                break
+            await self._calls.sleep(_CHANGE_POLL_S)
+            found = name | await self.properties()
+            if found.get("becomes") != wanted and wanted.items() <= (_UNSHOWN | found).items():
+                await self._wait_for_other_nodes()
                 break
             if "becomes" not in found:
-                raise Unavailable("the change of conflicts was taken back, by an operator or because a member is down")
+                raise Unavailable("the change was taken back, by an operator or because a member is down")
         return found
+
+    async def _wait_for_other_nodes(self) -> None:
+        """Wait briefly until all reachable nodes use one ring. They switch a moment after the first."""
+        for _ in range(_RING_POLLS_MAX):
+            await self._calls.sleep(_CHANGE_POLL_S)
+            if len(await self._ring_versions() - {None}) <= 1:
+                return
+
+    async def _ring_versions(self) -> frozenset[int | None]:
+        """The versions of the ring that the nodes use, with None for nodes that do not answer."""
+        try:
+            members = (await document(self._calls, commands.read_command("KV.STATUS")))["members"]
+        except QuorateError:
+            return frozenset()
+        return frozenset(member["report"].get("ring_version") for member in members)
 
 
 TypedBucket: TypeAlias = Bucket[Written, Written | None]

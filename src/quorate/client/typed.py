@@ -9,14 +9,17 @@ fit would fail every later read.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, Final, get_args, get_origin, get_type_hints, is_typeddict
 
 import msgspec
 
 from quorate.base.errors import CallerError, WrongType
-from quorate.client.values import JSON_TYPE, Codec, Merging
+from quorate.client.unknown_fields import Field, check_agreement, refusal, unknown_fields
+from quorate.client.values import JSON_TYPE, Codec, Got, Merging
 
 _TYPES_KEPT_MAX: Final = 256
 _MASKED_SECRET: Final = b'"**********"'
@@ -37,6 +40,17 @@ def codec_of(codec: Codec | None, kind: Any, merge: Callable[[Any, Any], Any] | 
     if merge is not None and not callable(merge):
         raise CallerError(f"merge is a function that combines two values; got a {type(merge).__name__}")
     return codec if merge is None else Merging(codec, merge)
+
+
+def encode_update(codec: Codec | None, value: Any, got: Got, key: object) -> bytes | None:
+    """Return the JSON that replaces `got` in a typed bucket, or None if the bucket has no type."""
+    typed = codec.codec if isinstance(codec, Merging) else codec
+    if not isinstance(typed, TypedCodec):
+        return None
+    try:
+        return typed.encode_over(value, [sibling.data for sibling in got.siblings])
+    except WrongType as error:
+        raise WrongType(f"key {key!r}: {error}") from None
 
 
 class TypedCodec:
@@ -80,6 +94,53 @@ class TypedCodec:
             if fields(read_back) != fields(value):
                 raise CallerError("Pydantic would store a secret field as asterisks: give it a field_serializer")
         return data, JSON_TYPE
+
+    def encode_over(self, value: Any, siblings: list[bytes]) -> bytes:
+        """Encode `value` with the fields of `siblings` that the type lacks. Raises `WrongType` if it cannot."""
+        data, _ = self.encode(value)
+        changed = [(stored, known) for stored in siblings if (known := self._reencode(stored)) != stored]
+        if not changed:
+            return data
+        new = json.loads(data)
+        fields = [
+            field
+            for stored, known in changed
+            if not self._uses_aliases(stored)
+            for field in unknown_fields(json.loads(stored), json.loads(known), new)
+        ]
+        by_path: dict[str, list[Field]] = {}
+        for field in fields:
+            by_path.setdefault(field.path, []).append(field)
+        if not fields:
+            return data
+        meaning = self._reencode(data)
+        if not self._add(fields, new, meaning):
+            if self._reencode(data) != meaning:
+                raise refusal(fields[0].path, "a validator changes the value at each read")
+            # A field that changes the value is known under another name, and would undo the update.
+            fields = [field for same in by_path.values() if self._add(same, new, meaning) for field in same]
+        check_agreement(fields)
+        return msgspec.json.encode(new)
+
+    def _add(self, fields: list[Field], document: Any, meaning: bytes) -> bool:
+        """Add `fields` to their objects in `document`, if the type still reads it as `meaning` then."""
+        for field in fields:
+            field.owner[field.name] = field.value
+        with suppress(ValueError):
+            if self._reencode(msgspec.json.encode(document)) == meaning:
+                return True
+        for field in fields:
+            field.owner.pop(field.name, None)
+        return False
+
+    def _reencode(self, data: bytes) -> bytes:
+        return self._dump(self._load(data))
+
+    def _uses_aliases(self, data: bytes) -> bool:
+        """True if `data` is what Pydantic writes with `by_alias`, so that the type knows all its fields."""
+        if self._adapter is None:
+            return False
+        return bool(json.loads(data) == json.loads(self._adapter.dump_json(self._load(data), by_alias=True)))
 
     def decode(self, data: bytes, content_type: str) -> Any:
         """Decode `data` whatever its content type, since Redis clients store JSON without one."""

@@ -64,7 +64,10 @@ def encode_value(value: Any, content_type: str | None, codec: Codec | None) -> t
     elif value is None or isinstance(value, dict | list | tuple | int | float):
         data, implied = _encode_as_json(value), JSON_TYPE
     else:
-        raise CallerError(f"cannot store a {type(value).__name__}: give bytes, str, a JSON value, or a codec")
+        name = type(value).__name__
+        raise CallerError(
+            f"cannot store a {name}: give bytes, str or a JSON value, or give the bucket a type or a codec"
+        )
     chosen = implied if content_type is None else content_type
     if not (chosen.isascii() and (not chosen or chosen.isprintable()) and len(chosen) <= CONTENT_TYPE_BYTES_MAX):
         raise CallerError(f"a content type has at most {CONTENT_TYPE_BYTES_MAX} printable ASCII characters: {chosen!r}")
@@ -111,7 +114,7 @@ def _encode_as_json(value: Any) -> bytes:
     try:
         data = _encode_json(value).encode()
     except (TypeError, ValueError, RecursionError) as error:
-        raise CallerError(f"the value cannot be written as JSON: {error}; give bytes, or a codec") from None
+        raise CallerError(f"the value cannot be written as JSON: {error}; give the bucket a type or a codec") from None
     _check_names(value)
     return data
 

@@ -1,4 +1,4 @@
-"""`configure` returns only when a new `conflicts` is in force."""
+"""`configure` returns only when its change is in force."""
 
 from __future__ import annotations
 
@@ -34,9 +34,44 @@ def bucket_that_shows(documents: list[dict[str, Any]]) -> synchronous.Bucket:
     return bucket_with(lambda *_: json.dumps(documents.pop(0)).encode())
 
 
+def status_of(*ring_versions):
+    return {"members": [{"report": {"ring_version": version} if version else {}} for version in ring_versions]}
+
+
 def test_it_waits_for_a_long_change() -> None:
-    bucket = bucket_that_shows([CHANGING, CHANGING, {"conflicts": "none"}])
+    bucket = bucket_that_shows([CHANGING, CHANGING, {"conflicts": "none"}, status_of(7, 7)])
     assert bucket.configure(conflicts="none") == {"conflicts": "none"}
+
+
+@pytest.mark.parametrize(
+    ("before", "change", "after"),
+    [
+        ({"w": 2}, {"w": 1}, {"w": 1}),
+        ({"placement": "together"}, {"placement": "spread"}, {}),
+        ({}, {"regions": "eu"}, {"regions": "eu"}),
+    ],
+)
+def test_it_waits_until_every_reachable_node_has_the_change(before, change, after) -> None:
+    changing = {**before, "becomes": change}
+    documents = [
+        changing | {"bucket": "b"},
+        status_of(6, 6),
+        changing,
+        after,
+        status_of(7, 6, None),
+        status_of(7, 7, None),
+    ]
+    assert bucket_that_shows(documents).configure(**change) == after | {"bucket": "b"}
+    assert not documents
+
+
+def test_it_does_not_wait_for_a_node_that_is_down() -> None:
+    changing = {"w": 2, "becomes": {"w": 1}}
+    assert bucket_that_shows([changing, status_of(7, None)]).configure(w=1) == changing
+
+
+def test_it_does_not_wait_for_the_change_of_another_call() -> None:
+    assert bucket_that_shows([CHANGING]).configure(ttl=60) == CHANGING
 
 
 def test_its_only_attempt_outlasts_the_wait_of_the_node() -> None:

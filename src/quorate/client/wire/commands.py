@@ -63,8 +63,10 @@ _random: Final = Random()
 """A private generator, seeded by the operating system, so that an application's `random.seed` cannot repeat ids."""
 
 
-def bucket_of(name: str | bytes) -> bytes:
+def bucket_of(name: object) -> bytes:
     """Return a bucket's name as bytes. Raises `CallerError` if the name is invalid."""
+    if not isinstance(name, str | bytes | bytearray | memoryview):
+        raise CallerError(f"a bucket's name is str or bytes, not {type(name).__name__}")
     bucket = name.encode() if isinstance(name, str) else bytes(name)
     check_bucket_name(bucket)
     return bucket

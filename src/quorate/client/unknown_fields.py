@@ -1,0 +1,100 @@
+"""Lets `update` keep the stored JSON fields that a bucket's type lacks, such as those of a newer application.
+
+The functions compare three documents: `stored`, `known` (what is left of it after a trip through the type), and `new`
+(the result of the update). A field follows its object. Objects are matched by their path, and in a list by their known
+fields, because positions shift. If that leaves any doubt, the update is refused.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Hashable, Iterator
+from typing import Any, NamedTuple
+
+from quorate.base.errors import WrongType
+
+
+class Field(NamedTuple):
+    """An unknown field, and the object of the new document that should get it."""
+
+    owner: dict[str, Any]
+    name: str
+    value: Any
+    path: str
+
+
+def refusal(path: str, reason: str) -> WrongType:
+    return WrongType(
+        f"nothing was written, because update cannot keep `{path:.200}`, which the bucket's type lacks: {reason}. "
+        "Add it to the type, or drop it with get and put"
+    )
+
+
+def unknown_fields(stored: Any, known: Any, new: Any, path: str = "$") -> Iterator[Field]:
+    """Yield the fields that `stored` has and `known` lacks, unless `new` sets them or has removed their object."""
+    if isinstance(stored, dict) and isinstance(known, dict) and isinstance(new, dict):
+        for name, value in stored.items():
+            if name in known:
+                yield from unknown_fields(value, known[name], new.get(name), f"{path}.{name}")
+            elif name not in new:
+                yield Field(new, name, value, f"{path}.{name}")
+    elif isinstance(stored, list) and isinstance(known, list) and isinstance(new, list) and stored != known:
+        yield from _in_list(stored, known, new, f"{path}[]")
+
+
+def check_agreement(fields: list[Field]) -> None:
+    """Refuse siblings that differ in an unknown field. Only a merge function that knows it can combine them."""
+    first: dict[tuple[int, str], Any] = {}
+    for field in fields:
+        if first.setdefault((id(field.owner), field.name), field.value) != field.value:
+            raise refusal(field.path, "siblings have different values for it")
+
+
+def _in_list(stored: list[Any], known: list[Any], new: list[Any], path: str) -> Iterator[Field]:
+    unmatched: defaultdict[Hashable, deque[Any]] = defaultdict(deque)
+    for item in new:
+        unmatched[_fingerprint(item)].append(item)
+    missing: list[Field] = []
+    for item, its_known in _pairs(stored, known, path):
+        if same := unmatched.get(_fingerprint(its_known)):
+            yield from unknown_fields(item, its_known, same.popleft(), path)
+        else:
+            missing += unknown_fields(item, its_known, its_known, path)
+    if missing and any(unmatched.values()):
+        raise refusal(missing[0].path, "its item in the list has been changed or replaced")
+
+
+def _pairs(stored: list[Any], known: list[Any], path: str) -> Iterator[tuple[Any, Any]]:
+    """Yield each stored item with its known form. A set changes their order."""
+    whole = set(map(_fingerprint, known))
+    for index, item in enumerate(stored):
+        if _fingerprint(item) in whole:
+            yield item, item
+        elif index < len(known) and _agree(item, known[index]):
+            yield item, known[index]
+        elif found := next(([other] for other in known if _agree(item, other)), None):
+            yield item, found[0]
+        elif len(stored) > len(known):
+            raise refusal(path, "the type drops some items of this list")
+        else:  # The type has rewritten a value, such as the time zone of a datetime.
+            yield item, known[index]
+
+
+def _agree(one: Any, other: Any) -> bool:
+    """True if the two are equal in all fields that both have."""
+    if isinstance(one, dict) and isinstance(other, dict):
+        return all(_agree(value, other[name]) for name, value in one.items() if name in other)
+    if isinstance(one, list) and isinstance(other, list):
+        return len(one) == len(other) and (
+            all(map(_agree, one, other)) or all(any(_agree(item, rival) for rival in other) for item in one)
+        )
+    return bool(one == other)
+
+
+def _fingerprint(item: Any) -> Hashable:
+    """A key that is equal for equal items. It ignores the order of lists, since a set is stored in any order."""
+    if isinstance(item, dict):
+        return frozenset((name, _fingerprint(value)) for name, value in item.items())
+    if isinstance(item, list):
+        return len(item), frozenset(map(_fingerprint, item))
+    return (item,)

@@ -1,0 +1,123 @@
+"""`update` keeps the stored fields that a bucket's type lacks, or refuses."""
+
+import itertools
+import json
+from dataclasses import dataclass, field
+from datetime import datetime
+
+import msgspec
+import pydantic
+import pytest
+
+from quorate import WrongType
+from quorate.client.typed import TypedCodec
+
+
+@dataclass(frozen=True)
+class Line:
+    sku: str
+    count: int = 1
+
+
+@dataclass
+class Order:
+    first: Line | None = None
+    lines: list[Line] = field(default_factory=list)
+    named: dict[str, Line] = field(default_factory=dict)
+
+
+@dataclass
+class Event:
+    at: datetime
+
+
+class Sparse(msgspec.Struct, omit_defaults=True):
+    count: int = 0
+
+
+class Row(msgspec.Struct, array_like=True):
+    count: int
+
+
+class User(pydantic.BaseModel):
+    user_id: int = pydantic.Field(alias="userId")
+
+
+class Stamped(pydantic.BaseModel):
+    reads: int = 0
+
+    @pydantic.field_validator("reads")
+    @classmethod
+    def stamp(cls, _):
+        return next(STAMPS)
+
+
+STAMPS = itertools.count()
+EMPTY = {"first": None, "lines": [], "named": {}}
+
+
+def line(sku, count=1, **more):
+    return {"sku": sku, "count": count, **more}
+
+
+def updated(kind, value, *siblings):
+    return json.loads(TypedCodec(kind).encode_over(value, [json.dumps(one).encode() for one in siblings]))
+
+
+@pytest.mark.parametrize(
+    ("kind", "stored", "value", "expected"),
+    [
+        (Line, line("a", gift={"to": 10**30}), Line("a", 2), line("a", 2, gift={"to": 10**30})),
+        (Line, {"sku": "a"}, Line("b"), line("b")),
+        (Order, {"first": line("a", gift=1)}, Order(Line("a", 2)), EMPTY | {"first": line("a", 2, gift=1)}),
+        (Order, {"first": line("a", gift=1)}, Order(), EMPTY),
+        (
+            Order,
+            {"named": {"x": line("a", gift=1), "y": line("b", gift=2)}},
+            Order(named={"y": Line("b", 3)}),
+            EMPTY | {"named": {"y": line("b", 3, gift=2)}},
+        ),
+        (list[Line], [line("a", gift=1)], [Line("b"), Line("a")], [line("b"), line("a", gift=1)]),
+        (list[Line], [line("a", gift=1), line("b", gift=2)], [Line("b")], [line("b", gift=2)]),
+        (list[Line], [line("a"), line("b", gift=2)], [Line("a", 5), Line("b")], [line("a", 5), line("b", gift=2)]),
+        (list[Line], [line("a", gift=1), line("a", gift=2)], [Line("a")] * 2, [line("a", gift=1), line("a", gift=2)]),
+        (set[int], [3, 3, 1], {7}, [7]),
+        (list[datetime], ["2026-01-01T00:00:00+00:00"], [], []),
+        (
+            list[Event],
+            [{"at": "2026-01-01T00:00:00+00:00", "by": "ann"}],
+            [Event(datetime.fromisoformat("2026-01-01T00:00:00Z"))],
+            [{"at": "2026-01-01T00:00:00Z", "by": "ann"}],
+        ),
+        (Sparse, {"count": 5, "new": 1}, Sparse(), {"new": 1}),
+        (Sparse, {"count": 0, "new": 1}, Sparse(2), {"count": 2, "new": 1}),
+        (User, {"userId": 1, "new": 1}, User(userId=2), {"user_id": 2, "new": 1}),
+        (list[User], [{"userId": 1}], [User(userId=2)], [{"user_id": 2}]),
+    ],
+)
+def test_an_unknown_field_stays_with_its_object(kind, stored, value, expected):
+    assert updated(kind, value, stored) == expected
+
+
+def test_the_members_of_a_set_keep_their_own_fields():
+    stored = [line(sku, gift=sku) for sku in "abcdefgh"]
+    found = updated(set[Line], {Line(sku) for sku in "abcdefghi"}, stored)
+    assert sorted(found, key=lambda one: one["sku"]) == [*stored, line("i")]
+
+
+def test_the_fields_of_all_siblings_are_kept():
+    assert updated(Line, Line("c"), line("a", x=1, y=2), line("b", y=2, z=3)) == line("c", x=1, y=2, z=3)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "siblings", "named"),
+    [
+        (Line, Line("a"), [line("a", gift=1), line("a", gift=2)], "gift"),
+        (Order, Order(lines=[Line("a", 2)]), [{"lines": [line("a", gift=1)]}], r"lines\[\].gift"),
+        (Row, Row(2), [[1, "more"]], r"\$\[\]"),
+        (Stamped, Stamped(), [{"reads": 1, "gift": 1}], "gift"),
+    ],
+)
+def test_an_update_that_cannot_keep_a_field_is_refused(kind, value, siblings, named):
+    with pytest.raises(WrongType, match=named):
+        updated(kind, value, *siblings)
