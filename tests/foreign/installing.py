@@ -9,6 +9,7 @@ import hashlib
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -47,6 +48,16 @@ def installed(packages: str, *, for_node: bool) -> Path:
             _install("pip", *pip, "install", "--no-compile", *packages.split())
         finished.touch()
     return folder
+
+
+def java_command(folder: Path) -> list[str]:
+    """The start of a command that runs a Java program with the libraries of the `pom.xml` in this folder."""
+    with tempfile.NamedTemporaryFile() as file:
+        done = _run(
+            "mvn", "-q", "-B", "-f", str(folder), "dependency:build-classpath", f"-Dmdep.outputFile={file.name}"
+        )
+        assert done.returncode == 0, done.stdout
+        return ["java", "-XX:TieredStopAtLevel=1", "-cp", Path(file.name).read_text()]
 
 
 def _install(installer: str, *command: str) -> None:

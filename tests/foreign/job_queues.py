@@ -2,6 +2,7 @@
 
 A program has two arguments, a role and a port. With `work`, it runs jobs, and appends "NUMBER PORT" for each to the
 file `$JOBS_FILE`. With `add`, it adds a job for each number on its input, and prints "accepted" or why it failed.
+If `$JOBS_SENTINELS` lists addresses, it asks these Sentinels for a node, with the password `$JOBS_PASSWORD`.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ class JobQueue:
         self._jobs = folder / "jobs"
         self._jobs.touch()
         self._workers = [self._start([*command, "work", str(port)], f"worker{at}") for at, port in enumerate(ports)]
-        self._producer = self._start([*command, "add", str(ports[0])], "producer", subprocess.PIPE)
+        self._producer = self._start([*command, "add", str(ports[0] if ports else 0)], "producer", subprocess.PIPE)
 
     def _start(self, command: list[str | Path], name: str, pipe: int | None = None) -> subprocess.Popen[str]:
         with (self._folder / f"{name}.log").open("wb") as log:
@@ -71,9 +72,9 @@ class JobQueue:
         return [(int(number), int(port)) for number, port in map(str.split, lines)]
 
     def wait_for_jobs(self) -> None:
-        """Until every accepted job has run. No worker may exit."""
+        """Until every accepted job has run, if there are workers. No worker may exit."""
         ends_s = time.monotonic() + TIMEOUT_S
-        while missing := set(self.accepted) - {number for number, _ in self.runs()}:
+        while self._workers and (missing := set(self.accepted) - {number for number, _ in self.runs()}):
             assert self.all_work(), f"a worker has exited:\n{self.logs()}"
             assert time.monotonic() < ends_s, f"jobs {sorted(missing)} did not run:\n{self.logs()}"
             time.sleep(0.02)

@@ -39,6 +39,13 @@ WITHOUT_CONFLICTS = (SET_NX, SCRIPT, WATCH)
 """Refusals that do not occur in `conflicts=none` buckets."""
 
 DJANGO = "Django==5.2.20 asgiref==3.14.0 sqlparse==0.6.1 redis==8.2.1 "
+DJANGO_REDIS = DJANGO + "django-redis==7.0.0"
+CELERY = (
+    "celery==5.7.0 amqp==5.4.2 billiard==4.3.2 click-didyoumean==0.3.1 click-plugins==1.1.1.2 "
+    "click-repl==0.4.1 click==8.5.1 kombu==5.7.0 packaging==26.3 prompt_toolkit==3.0.53 "
+    "python-dateutil==2.9.0.post0 redis==8.2.1 six==1.17.0 typing_extensions==4.16.0 tzlocal==5.4.5 vine==5.1.0 "
+    "wcwidth==0.9.6"
+)
 _FLASK = (
     "Flask==3.1.3 blinker==1.9.0 cachelib==0.17.2 click==8.5.1 itsdangerous==2.2.0 Jinja2==3.1.6 MarkupSafe==3.0.4 "
     "Werkzeug==3.1.9 redis==8.2.1 "
@@ -55,9 +62,7 @@ _PYDANTIC = (
 SOFTWARE = [
     Software("Django's cache", "django_cache.py", DJANGO, {"test_add": SET_NX, "test_get_or_set": SET_NX}),
     Software("Django's sessions", "django_sessions.py", DJANGO, {"test_cache": SET_NX}),
-    Software(
-        "django-redis", "django_redis.py", DJANGO + "django-redis==7.0.0", {"test_add": SET_NX, "test_lock": SET_NX}
-    ),
+    Software("django-redis", "django_redis.py", DJANGO_REDIS, {"test_add": SET_NX, "test_lock": SET_NX}),
     Software("Flask-Session", "flask_session.py", _FLASK + "Flask-Session==0.8.0 msgspec==0.23.0"),
     Software("Flask-Caching", "flask_caching.py", _FLASK + "Flask-Caching==2.5.1", {"test_add": SETNX}),
     Software(
@@ -101,10 +106,7 @@ SOFTWARE = [
     Software(
         "Celery's results",
         "celery_results.py",
-        "celery==5.7.0 amqp==5.4.2 billiard==4.3.2 click-didyoumean==0.3.1 click-plugins==1.1.1.2 "
-        "click-repl==0.4.1 click==8.5.1 kombu==5.7.0 packaging==26.3 prompt_toolkit==3.0.53 "
-        "python-dateutil==2.9.0.post0 redis==8.2.1 six==1.17.0 typing_extensions==4.16.0 tzlocal==5.4.5 vine==5.1.0 "
-        "wcwidth==0.9.6",
+        CELERY,
         {"test_chords": SCRIPT},
     ),
     Software(

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import Cluster, plan_on_free_ports
-from tests.foreign.installing import installed
+from tests.foreign.installing import installed, java_command
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 
@@ -64,6 +64,15 @@ def test_node_js(ports: list[str], program: str, packages: str) -> None:
 
 def test_langchain(ports: list[str]) -> None:
     run(installed(LANGCHAIN, for_node=False) / "bin" / "python", "-I", "langchain_store.py", *ports)
+
+
+def test_the_cache_of_redis_py(ports: list[str]) -> None:
+    run(installed("redis==8.2.1", for_node=False) / "bin" / "python", "-I", "redis_py_cache.py", *ports)
+
+
+@pytest.mark.needs("mvn", "java")
+def test_the_listeners_of_redisson(ports: list[str]) -> None:
+    run(*java_command(PROGRAMS.with_name("queues")), "MapCache.java", *ports)
 
 
 @pytest.mark.needs("go")

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import subprocess
 from pathlib import Path
 
 import pytest
 
+from tests.foreign.installing import java_command
 from tests.foreign.job_queue_check import check
 from tests.foreign.job_queues import PROGRAMS, bullmq_command
 
@@ -25,8 +25,4 @@ def test_sidekiq(tmp_path: Path) -> None:
 
 @pytest.mark.needs("mvn", "java")
 def test_redisson(tmp_path: Path) -> None:
-    libraries = tmp_path / "classpath"
-    fetch = ["mvn", "-q", "-B", "-f", str(PROGRAMS), "dependency:build-classpath", f"-Dmdep.outputFile={libraries}"]
-    subprocess.run(fetch, check=True, timeout=250)
-    command = ["java", "-XX:TieredStopAtLevel=1", "-cp", libraries.read_text(), str(PROGRAMS / "RedissonJobs.java")]
-    check(tmp_path, command, "lock")
+    check(tmp_path, [*java_command(PROGRAMS), PROGRAMS / "RedissonJobs.java"], "lock")

@@ -17,7 +17,7 @@ import pytest
 
 from tests.conftest import MakeCluster, clusters
 from tests.foreign.installing import installed
-from tests.foreign.software import DJANGO, SOFTWARE, WITHOUT_CONFLICTS, Software
+from tests.foreign.software import DJANGO_REDIS, SOFTWARE, WITHOUT_CONFLICTS, Software
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 
@@ -85,8 +85,8 @@ def test_the_django_settings_of_the_manual(make_cluster: MakeCluster) -> None:
     [command] = re.findall(r"^quorate (user set .*)$", section, re.MULTILINE)
     user = json.loads(cluster.cli(*command.split(), "--json").stdout)
     [settings] = re.findall(r"^```python\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
-    program = f"""{settings.replace("127.0.0.1:7401", cluster.address())}
-CACHES["default"]["LOCATION"] = "redis://{command.split()[2]}:{user["password"]}@{cluster.address()}"
+    program = f"""{settings.replace("7401, 7402, 7403", str(cluster.port()) + ",")}
+CACHES["default"]["LOCATION"] = "redis://{command.split()[2]}:{user["password"]}@mymaster"
 SECRET_KEY = "secret"
 
 import django.conf
@@ -103,6 +103,6 @@ cache.clear()
 assert cache.get("page") is None
 assert SessionStore(session.session_key)["user"] == "ann"
 """
-    python = installed(DJANGO, for_node=False) / "bin" / "python"
+    python = installed(DJANGO_REDIS, for_node=False) / "bin" / "python"
     done = subprocess.run([python, "-I", "-c", program], capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
     assert done.returncode == 0, done.stderr

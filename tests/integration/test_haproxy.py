@@ -25,8 +25,18 @@ from tests.settled import eventually
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("haproxy")]
 CONFIGURATION = Path(__file__).parents[2] / "deploy" / "haproxy.cfg"
-RECIPE = Path(__file__).parents[2] / "docs" / "recipes" / "sessions-and-cache.md"
 DJANGO_SITE = """
+import sys
+from redis.backoff import ConstantBackoff
+from redis.retry import Retry
+
+QUORATE = {
+    "BACKEND": "django.core.cache.backends.redis.RedisCache",
+    "LOCATION": sys.argv[1],
+    "OPTIONS": {"retry": Retry(ConstantBackoff(0.1), 30)},
+}
+CACHES = {"default": {**QUORATE, "KEY_PREFIX": "cache"}, "sessions": {**QUORATE, "KEY_PREFIX": "sessions"}}
+SESSION_ENGINE, SESSION_CACHE_ALIAS = "django.contrib.sessions.backends.cache", "sessions"
 SECRET_KEY, ALLOWED_HOSTS, ROOT_URLCONF = "secret", ["testserver"], "__main__"
 MIDDLEWARE = ["django.contrib.sessions.middleware.SessionMiddleware"]
 
@@ -50,7 +60,7 @@ while True:
     except Exception as error:
         print(repr(error), flush=True)
 """
-"""Follows the recipe's settings. One visitor loads a page that counts its views, without a pause."""
+"""Uses Django's own backend, which has no Sentinel support. One visitor keeps loading a page that counts its views."""
 
 
 @pytest.fixture
@@ -132,11 +142,8 @@ def test_celery_survives_the_loss_of_each_node(cluster: Cluster, port: int, tmp_
 
 @pytest.mark.slow
 def test_django_serves_every_request_while_each_node_is_killed(cluster: Cluster, port: int, tmp_path: Path) -> None:
-    section = RECIPE.read_text(encoding="utf-8").partition("\n## Django\n")[2].partition("\n## ")[0]
-    for command in re.findall(r"^quorate (bucket .*)$", section, re.MULTILINE):
-        cluster.output(*command.split())
-    [settings] = re.findall(r"^```python\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
-    program = settings.replace("127.0.0.1:7401", f"127.0.0.1:{port}") + DJANGO_SITE
+    cluster.output("bucket", "set", "cache", "conflicts=lww")
+    cluster.output("bucket", "set", "sessions", "conflicts=none")
     python, log = installed(DJANGO, for_node=False) / "bin" / "python", tmp_path / "pages"
 
     def pages() -> list[str]:
@@ -146,7 +153,8 @@ def test_django_serves_every_request_while_each_node_is_killed(cluster: Cluster,
         wanted = len(pages()) + 30
         eventually("the site serves pages", lambda: len(pages()) >= wanted)
 
-    with log.open("w") as output, subprocess.Popen([python, "-I", "-c", program], stdout=output) as site:
+    command = [python, "-I", "-c", DJANGO_SITE, f"redis://127.0.0.1:{port}"]
+    with log.open("w") as output, subprocess.Popen(command, stdout=output) as site:
         try:
             for number in (1, 2, 3, 1, 2, 3):
                 serve_more()

@@ -15,7 +15,13 @@ public class RedissonJobs {
     public static void main(String[] arguments) {
         try {
             Config config = new Config();
-            config.useSingleServer().setAddress("redis://127.0.0.1:" + arguments[1]);
+            String sentinels = System.getenv("JOBS_SENTINELS"), password = System.getenv("JOBS_PASSWORD");
+            if (sentinels == null) {
+                config.useSingleServer().setAddress("redis://127.0.0.1:" + arguments[1]);
+            } else {
+                var servers = config.useSentinelServers().setMasterName("mymaster").setPassword(password);
+                for (String address : sentinels.split(",")) servers.addSentinelAddress("redis://" + address);
+            }
             RedissonClient client = Redisson.create(config);
             RBlockingQueue<String> queue = client.getBlockingQueue("jobs");
             while (arguments[0].equals("work")) {

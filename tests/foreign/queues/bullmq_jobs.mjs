@@ -5,13 +5,23 @@ import { createInterface } from "node:readline";
 import { Queue, Worker } from "bullmq";
 
 const [role, port] = process.argv.slice(2);
-const options = { connection: { host: "127.0.0.1", port: Number(port) } };
+const password = process.env.JOBS_PASSWORD;
+const sentinels = process.env.JOBS_SENTINELS?.split(",").map((address) => {
+  const [host, port] = address.split(":");
+  return { host, port: Number(port) };
+});
+const failover = { name: "mymaster", sentinels, failoverDetector: true, sentinelCommandTimeout: 1000 };
+const options = {
+  connection: sentinels
+    ? { ...failover, password, sentinelPassword: password }
+    : { host: "127.0.0.1", port: Number(port) },
+};
 
 if (role === "work") {
   const record = async (job) => appendFileSync(process.env.JOBS_FILE, `${job.data.number} ${port}\n`);
   new Worker("jobs", record, options).on("error", (error) => console.error("ERROR", error));
 } else {
-  const queue = new Queue("jobs", options);
+  const queue = new Queue("jobs", options).on("error", (error) => console.error("ERROR", error));
   for await (const line of createInterface({ input: process.stdin })) {
     try {
       await queue.add("record", { number: Number(line) });

@@ -7,7 +7,18 @@ from pathlib import Path
 from celery import Celery
 
 role, port = sys.argv[1:]
-app = Celery("jobs", broker=f"redis://:{os.environ.get('JOBS_PASSWORD', '')}@127.0.0.1:{port}/0")
+password = os.environ.get("JOBS_PASSWORD", "")
+app = Celery("jobs")
+if sentinels := os.environ.get("JOBS_SENTINELS"):
+    app.conf.broker_url = ";".join(f"sentinel://:{password}@{address}" for address in sentinels.split(","))
+    app.conf.broker_transport_options = {
+        "master_name": "mymaster",
+        "socket_timeout": 5,
+        "health_check_interval": 3,
+        "sentinel_kwargs": {"socket_timeout": 1, "password": password},
+    }
+else:
+    app.conf.broker_url = f"redis://:{password}@127.0.0.1:{port}/0"
 
 
 @app.task(name="record")

@@ -7,6 +7,17 @@ end
 
 require "sidekiq"
 
+if ENV["JOBS_SENTINELS"]
+  password = ENV["JOBS_PASSWORD"]
+  sentinels = ENV["JOBS_SENTINELS"].split(",").map do |address|
+    host, port = address.split(":")
+    { host: host, port: port.to_i, password: password }
+  end
+  redis = { url: "redis://mymaster", sentinels: sentinels, password: password }
+  Sidekiq.configure_server { |config| config.redis = redis }
+  Sidekiq.configure_client { |config| config.redis = redis }
+end
+
 class Record
   include Sidekiq::Worker
 

@@ -1,0 +1,25 @@
+// Jedis. tests/foreign/test_sentinel.py describes the input and output.
+
+import java.util.Arrays;
+import java.util.Scanner;
+import java.util.stream.Collectors;
+import redis.clients.jedis.DefaultJedisClientConfig;
+import redis.clients.jedis.HostAndPort;
+import redis.clients.jedis.JedisSentinelPool;
+
+public class JedisPool {
+    public static void main(String[] arguments) {
+        var sentinels = Arrays.stream(System.getenv("JOBS_SENTINELS").split(",")).map(HostAndPort::from);
+        var config = DefaultJedisClientConfig.builder().password(System.getenv("JOBS_PASSWORD")).build();
+        var pool = new JedisSentinelPool("mymaster", sentinels.collect(Collectors.toSet()), config, config);
+        for (Scanner lines = new Scanner(System.in); lines.hasNextLine(); ) {
+            String number = lines.nextLine();
+            try (var client = pool.getResource()) {
+                client.set("jedis", number);
+                System.out.println(number.equals(client.get("jedis")) ? "accepted" : "wrong");
+            } catch (RuntimeException error) {
+                System.out.println("failed: " + error.toString().replace('\n', ' '));
+            }
+        }
+    }
+}

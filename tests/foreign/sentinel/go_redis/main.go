@@ -1,0 +1,33 @@
+// go-redis. tests/foreign/test_sentinel.py describes the input and output.
+package main
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/redis/go-redis/v9"
+)
+
+func main() {
+	ctx, password := context.Background(), os.Getenv("JOBS_PASSWORD")
+	client := redis.NewFailoverClient(&redis.FailoverOptions{
+		MasterName:       "mymaster",
+		SentinelAddrs:    strings.Split(os.Getenv("JOBS_SENTINELS"), ","),
+		Password:         password,
+		SentinelPassword: password,
+	})
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		if err := client.Set(ctx, "go-redis", lines.Text(), 0).Err(); err != nil {
+			fmt.Println("failed:", err)
+		} else if found, err := client.Get(ctx, "go-redis").Result(); err != nil {
+			fmt.Println("failed:", err)
+		} else if found != lines.Text() {
+			fmt.Println("wrong")
+		} else {
+			fmt.Println("accepted")
+		}
+	}
+}

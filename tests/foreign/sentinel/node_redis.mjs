@@ -1,0 +1,25 @@
+// node-redis. tests/foreign/test_sentinel.py describes the input and output.
+
+import { createInterface } from "node:readline";
+import { createSentinel } from "redis";
+
+const options = { password: process.env.JOBS_PASSWORD };
+const client = createSentinel({
+  name: "mymaster",
+  sentinelRootNodes: process.env.JOBS_SENTINELS.split(",").map((address) => {
+    const [host, port] = address.split(":");
+    return { host, port: Number(port) };
+  }),
+  nodeClientOptions: options,
+  sentinelClientOptions: options,
+});
+await client.on("error", (error) => console.error(error.message)).connect();
+
+for await (const number of createInterface({ input: process.stdin })) {
+  try {
+    await client.set("node-redis", number);
+    console.log((await client.get("node-redis")) === number ? "accepted" : "wrong");
+  } catch (error) {
+    console.log(`failed: ${error.message}`);
+  }
+}

@@ -1,0 +1,128 @@
+"""Clients that have the nodes as their Sentinels survive any node's crash and a rolling restart, without a proxy.
+
+The programs are those of `queues/`, and those of `sentinel/`, which have no workers. For each number on its input, a
+program in `sentinel/` stores the number, reads it back, and prints "accepted", "wrong" or why it failed.
+"""
+
+from __future__ import annotations
+
+import shutil
+import sys
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.conftest import EVENT_TIMEOUT_S, Cluster, plan_on_free_ports
+from tests.foreign.installing import installed, java_command
+from tests.foreign.job_queues import PROGRAMS as QUEUES
+from tests.foreign.job_queues import JobQueue, bullmq_command
+from tests.foreign.software import CELERY, DJANGO_REDIS
+from tests.http_requests import ask
+from tests.settled import eventually
+
+pytestmark = [pytest.mark.integration, pytest.mark.foreign]
+
+CLIENTS = Path(__file__).parent / "sentinel"
+NODES = (1, 2, 3)
+PASSWORD = "also-for-sentinels"
+RECOVERY_S = 3
+
+Command = list[str | Path]
+
+
+def python(packages: str, program: Path) -> Command:
+    return [installed(packages, for_node=False) / "bin" / "python", "-I", program]
+
+
+def node_redis() -> Command:
+    return ["node", shutil.copy(CLIENTS / "node_redis.mjs", installed("redis@5.12.5", for_node=True))]
+
+
+def case(name: str, command: Callable[[], Command], workers: int, *programs: str) -> object:
+    return pytest.param(command, workers, id=name, marks=pytest.mark.needs(*programs))
+
+
+CASES = [
+    case("celery", lambda: python(CELERY, QUEUES / "celery_jobs.py"), 1),
+    case("bullmq", bullmq_command, 1, "npm"),
+    case("sidekiq", lambda: ["ruby", QUEUES / "sidekiq_jobs.rb"], 1, "sidekiq"),
+    case("django", lambda: python(DJANGO_REDIS, CLIENTS / "django_session.py"), 0),
+    case("spring", lambda: [*java_command(CLIENTS), CLIENTS / "SpringSession.java"], 0, "mvn", "java"),
+    case("jedis", lambda: [*java_command(CLIENTS), CLIENTS / "JedisPool.java"], 0, "mvn", "java"),
+    case("node-redis", node_redis, 0, "npm"),
+    case("go-redis", lambda: ["go", "run", "-C", CLIENTS / "go_redis", "."], 0, "go"),
+]
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    plan = plan_on_free_ports(tmp_path / "data", partitions=64, as_redis=True, password=PASSWORD)
+    with closing(Cluster(plan, patient=True)) as cluster:
+        monkeypatch.setenv("JOBS_SENTINELS", ",".join(cluster.addresses))
+        monkeypatch.setenv("JOBS_PASSWORD", PASSWORD)
+        cluster.start()
+        wait_until_ready(cluster)
+        yield cluster
+        sys.stderr.write(cluster.logs())
+
+
+def wait_until_ready(cluster: Cluster) -> None:
+    """Wait until all nodes are ready, as an operator would before the next restart."""
+    eventually("all nodes are ready", lambda: all(ask(cluster, node, "GET", "/readyz").status == 200 for node in NODES))
+
+
+def work(application: JobQueue) -> None:
+    """Repeat a request until it succeeds, and wait for its job."""
+    ends_s, accepted = time.monotonic() + EVENT_TIMEOUT_S, len(application.accepted)
+    while len(application.accepted) == accepted:
+        assert time.monotonic() < ends_s, (application.failures[-1], application.logs())
+        time.sleep(0.05)
+        application.add(1)
+    application.wait_for_jobs()
+
+
+def restart(cluster: Cluster, node: int) -> None:
+    assert cluster.node(node).terminate() == 0
+    cluster.restart(node)
+    wait_until_ready(cluster)
+
+
+@pytest.mark.parametrize(("command", "workers"), CASES)
+def test_a_client_survives_its_node(
+    cluster: Cluster, tmp_path: Path, command: Callable[[], Command], workers: int
+) -> None:
+    with closing(JobQueue(command(), [0] * workers, tmp_path)) as application, ThreadPoolExecutor() as pool:
+        recoveries_s = []
+        for node in NODES:  # A client that stays with its new node loses it in the next round.
+            work(application)
+            killed_s = time.monotonic()
+            cluster.node(node).kill()
+            work(application)
+            recoveries_s.append(round(time.monotonic() - killed_s, 1))
+            cluster.restart(node)
+            wait_until_ready(cluster)
+
+        for node in NODES:
+            restarting = pool.submit(restart, cluster, node)
+            while not restarting.done():
+                application.add(1)
+                time.sleep(0.02)
+            restarting.result()
+            work(application)
+        print(f"recovered after {recoveries_s} s; failed requests: {application.failures}")
+        assert "wrong\n" not in application.failures
+        assert max(recoveries_s) <= RECOVERY_S, application.logs()
+
+
+def test_django_serves_every_request_while_each_node_is_killed(cluster: Cluster, tmp_path: Path) -> None:
+    """Django treats a session that it fails to read as missing, so one error could log a user out."""
+    with closing(JobQueue(python(DJANGO_REDIS, CLIENTS / "django_session.py"), [], tmp_path)) as application:
+        for node in NODES * 2:
+            application.add(50, meanwhile=cluster.node(node).kill)
+            cluster.restart(node)
+            wait_until_ready(cluster)
+        assert not application.failures
