@@ -7,14 +7,15 @@ import socket
 import pytest
 
 import quorate
-from quorate.base.errors import CallerError
+from quorate.base.errors import CallerError, Unavailable
 from quorate.cli.main import run
 from tests.unit.resp_session import Session
 
 SECRET = "hunter2"
+CLIENT_URL = f"quorate://ann:{SECRET}@{{node}}"  # Valid for the Python client only.
 ADDRESSES = [
     f"redis://:{SECRET}@{{node}}",
-    f"quorate://ann:{SECRET}@{{node}}",
+    CLIENT_URL,
     f"quorate://{{node}}?password={SECRET}",
     f"quorate://{{node}},quorates://:{SECRET}@{{node}}",
     f"{SECRET}@{{node}}",
@@ -35,9 +36,10 @@ def closed_port(monkeypatch):
 
 @pytest.mark.parametrize("address", ADDRESSES)
 def test_in_an_address(capsys, closed_port, address):
+    error = Unavailable if address == CLIENT_URL else CallerError
     address = address.format(node=closed_port)
-    with pytest.raises(CallerError) as refused:
-        quorate.connect(address)
+    with pytest.raises(error) as refused:
+        quorate.connect(address, timeout_ms=50)
     assert run(["get", "b", "k", "--node", address]) == run(["export", "b", "--node", address, "--json"]) == 1
     assert SECRET not in str(refused.value) + capsys.readouterr().err
 

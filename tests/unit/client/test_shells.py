@@ -318,7 +318,7 @@ def test_seeds(flavour: str) -> None:
             await db.bucket("b").put("k", b"")
         cluster.kill(1)
         cluster.kill(2)
-        with pytest.raises(Unavailable, match="no node told the ring"):
+        with pytest.raises(Unavailable, match="cannot connect to the cluster"):
             async with connected(flavour, cluster.seeds):
                 pass
         for seeds in ("", "nohost", "host:", "host:0", "host:99999", ":7401", [f"h:{n}" for n in range(1, 66)]):

@@ -102,7 +102,7 @@ def _no_ring(failures: list[tuple[str, AttemptFailure]]) -> QuorateError:
         return Overloaded(f"{overload.message}; ask again in {overload.retry_after_ms} ms", overload.retry_after_ms)
     may_pass = FailureKind.DENIED not in latest and latest.keys() - {FailureKind.REFUSED, FailureKind.MALFORMED}
     reasons = "; ".join(f"{address}: {_in_words(failure)}" for address, failure in failures)
-    return (Unavailable if may_pass else CallerError)(f"no node told the ring: {reasons}")
+    return (Unavailable if may_pass else CallerError)(f"cannot connect to the cluster: {reasons}")
 
 
 def _sources(router: Router[NodeT], seeds: Sequence[str], to_close: list[NodeT]) -> list[NodeT]:
