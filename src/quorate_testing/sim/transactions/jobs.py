@@ -52,7 +52,7 @@ class Jobs:
     def _work(self, timeout_s: str) -> Dialogue[None]:
         name = (yield from self._table.command("BLMOVE", self._waiting, self._taken, "LEFT", "RIGHT", timeout_s)).value
         if name is not None and (yield from self._table.command("HEXISTS", self._data, name)).value == 0:
-            self._incomplete.append(name)
+            self._incomplete += [name] if self._table.keeps_order else []
 
     def audit(self, table: Table) -> Dialogue[bool]:
         lists = [("LRANGE", key, "0", "-1") for key in (self._waiting, self._taken)]

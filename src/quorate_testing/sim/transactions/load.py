@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
+from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.keyspace import split_name
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.mixed.redis_port import UNKNOWN, RedisPorts
@@ -24,6 +25,7 @@ class Load(Bursts):
         self, cluster: Cluster, streams: Streams, trace: Trace, clients: int, features: tuple[str, ...]
     ) -> None:
         rng, table = streams.stream("transactions"), Table(lambda: cluster.loop.now_us)
+        table.keeps_order = cluster.level >= LEVEL_0_12
         self._turns = choose_games(table, rng, features)
         self.games = list(dict.fromkeys(self._turns))
         self._ports = RedisPorts(cluster, as_redis=any(isinstance(game, Pipelines) for game in self.games))

@@ -80,6 +80,6 @@ class Pipelines:
                     table.violated(CHECK, f"the acknowledged increment of {key} is lost")
                 elif value is not None and (value != "1" or outcome == FAILED):
                     table.violated(CHECK, f"{key} is {value} after one increment, whose outcome was '{outcome}'")
-                elif value is not None and key in chain.overtaken:
+                elif value is not None and key in chain.overtaken and self._table.keeps_order:
                     table.violated(CHECK, f"the increment of {key} took effect after a later one of its pipeline")
         return True
