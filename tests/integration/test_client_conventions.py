@@ -99,3 +99,19 @@ def test_the_synchronous_client_loads_no_module_that_it_does_not_need(shared_nod
     )
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
     assert not {"asyncio", "ssl", "logging", "pydantic", "opentelemetry", "quorate.metadata.contents"} & {*loaded}
+
+
+def test_only_tracing_needs_opentelemetry():
+    program = """
+import importlib, pkgutil, sys
+sys.modules["opentelemetry"] = None
+import quorate.client
+for module in pkgutil.walk_packages(quorate.client.__path__, "quorate.client."):
+    importlib.import_module(module.name)
+try:
+    quorate.connect("127.0.0.1:1", tracing=True)
+except quorate.CallerError as error:
+    print(error)
+"""
+    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert "opentelemetry-api" in ran.stdout

@@ -6,11 +6,12 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 import msgspec
-import pydantic
 import pytest
 
 from quorate import WrongType
 from quorate.client.typed import TypedCodec
+
+pydantic = pytest.importorskip("pydantic")  # `make lowest` runs without it.
 
 
 @dataclass(frozen=True)

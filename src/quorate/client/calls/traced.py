@@ -17,14 +17,16 @@ from quorate.client.wire.protocol import NO_SLOT, Command, Reply
 
 try:
     from opentelemetry import trace
-except ImportError:
-    raise CallerError("tracing needs OpenTelemetry: pip install opentelemetry-api") from None
+except ImportError:  # Tools that import every module of a package must not fail here.
+    trace = None  # type: ignore[assignment]
 
 
 class TracedCalls:
     """Adds spans to `SyncCalls` or `AsyncCalls`."""
 
     def __init__(self, calls: Any, provider: Any, with_keys: bool) -> None:
+        if not trace:
+            raise CallerError("tracing needs OpenTelemetry: pip install opentelemetry-api")
         if provider is not True and not hasattr(provider, "get_tracer"):
             raise CallerError(f"tracing is True or a TracerProvider; got a {type(provider).__name__}")
         self._tracer = trace.get_tracer("quorate", __version__, None if provider is True else provider)
