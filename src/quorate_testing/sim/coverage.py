@@ -88,7 +88,8 @@ _OF_TABLES = (
     "Scan",
     "GetRecords",
 )
-ACKNOWLEDGED = tuple(f"{name} ok" for name in ("get", "put", "list", "command", "multi", "script", *_OF_TABLES))
+_OF_REDIS = ("command", "multi", "script", "pipelined")
+ACKNOWLEDGED = tuple(f"{name} ok" for name in ("get", "put", "list", *_OF_REDIS, *_OF_TABLES))
 
 
 def states_of(outcome: Outcome) -> dict[str, int]:
