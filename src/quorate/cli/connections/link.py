@@ -21,13 +21,13 @@ import click
 from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown, Overloaded, PeerError, QuorateError, Unavailable
 from quorate.base.keyspace import DEFAULT_BUCKET
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, REQUEST_TIMEOUT_MAX_MS
+from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.options import F, json_option, stacked
 from quorate.cli.connections.tls import encrypted, tls_options
 from quorate.client.connections.sockets import Connection
 from quorate.client.policy.pauses import Pauses
 from quorate.client.wire.credentials import credentials, login_arguments
 from quorate.client.wire.protocol import AttemptFailure, FailureKind, encode, failure_of_error
-from quorate.metadata.users import NO_ADMIN
 from quorate.server.addresses import parse_address
 from quorate.server.directory.json_files import reason
 
@@ -268,9 +268,9 @@ def node_options(function: F) -> F:
         try:
             return function(*arguments, cluster=Cluster(node, credentials(user, password)), **options)
         except Forbidden as error:
-            who, no_admin, _ = str(error).partition(NO_ADMIN)
-            if not no_admin:
+            if code_of(error) is not ReplyCode.NOT_ADMIN:
                 raise
+            who = str(error).partition(ReplyCode.NOT_ADMIN.value)[0]
             name = click.get_current_context().command_path  # The node's error names a request that the user never saw.
             raise Forbidden(f"`{name}` needs admin rights, which {who} does not have") from None
 

@@ -14,6 +14,7 @@ from typing import Any
 import click
 
 from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
+from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.options import bucket_bytes, confirm, in_seconds, yes_option
 from quorate.cli.connections.bucket_names import may_hold_keys
 from quorate.cli.connections.cluster_link import ClusterLink
@@ -24,7 +25,6 @@ from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.transfers import plan_text, quorum_text, watch_plan
 from quorate.cli.output.tables import printable_document, show_document, size_text
 from quorate.dynamo.ring.buckets import ALL_REGIONS, EACH, FOLLOW, BucketSettings
-from quorate.metadata.plans.succession import UNDER_WAY
 
 PLANS_MAX = 20
 """The most changes by other operators that this command waits for before it gives up."""
@@ -223,7 +223,7 @@ def changed(link: ClusterLink, command: list[bytes | str], patient: bool) -> dic
             document: dict[str, Any] = link.document(*command, write=True)
             return document
         except CallerError as error:
-            if UNDER_WAY not in str(error) or not patient:
+            if code_of(error) is not ReplyCode.PLAN_IN_PROGRESS or not patient:
                 raise
             others = link.question("KV.TRANSFERS")
             if others["plan"] is None:

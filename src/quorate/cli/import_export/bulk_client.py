@@ -11,20 +11,25 @@ from typing import Any
 from quorate.base.errors import CallerError, OutcomeUnknown, QuorateError, Unavailable
 from quorate.base.keyspace import canonical_name, slot_of_name
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
+from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.connections.tls import tls_context
 from quorate.cli.import_export.export_format import Value, read_value
 from quorate.client.asynchronous import Bucket
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import Command, Safety, encode
-from quorate.values.collections.members import TOO_LARGE_FOR_ONE_VALUE
 
 _COUNTS = {"hash": b"HLEN", "list": b"LLEN", "set": b"SCARD", "sorted-set": b"ZCARD", "stream": b"XLEN"}
 _TOO_FEW = (
     "the key has fewer members than were imported: it has expired, or clients have removed members or replaced it. "
     "Import the whole collection again to replace it"
 )
-_UNKNOWN_TO_OLD_NODES = ("unknown option '", "unknown command '", "wrong number of arguments", "KV.SNAPSHOT takes")
+_UNKNOWN_TO_OLD_NODES = (
+    ReplyCode.UNKNOWN_OPTION,
+    ReplyCode.UNKNOWN_COMMAND,
+    ReplyCode.WRONG_ARGUMENT_COUNT,
+    ReplyCode.SNAPSHOT_USAGE,
+)
 
 
 class OldNode(QuorateError):
@@ -38,7 +43,7 @@ def old_nodes_refused() -> Iterator[None]:
     try:
         yield
     except CallerError as error:
-        if not any(refusal in str(error) for refusal in _UNKNOWN_TO_OLD_NODES):
+        if code_of(error) not in _UNKNOWN_TO_OLD_NODES:
             raise
         raise OldNode(
             f"a node is older than Quorate 0.10 ({error}). Upgrade the cluster, or use the `quorate` of its release"
@@ -195,7 +200,7 @@ class BucketSink:
         try:
             _, siblings, *_ = await self._calls.execute(command, self._bucket, None)
         except CallerError as error:
-            if TOO_LARGE_FOR_ONE_VALUE not in str(error):
+            if code_of(error) is not ReplyCode.COLLECTION_TOO_LARGE:
                 raise
             return [b""]
         return [sibling[0] for sibling in siblings]

@@ -23,13 +23,13 @@ from msgspec.structs import replace
 
 from quorate._platform import names_descriptor, sync_file
 from quorate.base.errors import CallerError, Forbidden, Overloaded, QuorateError, Unavailable
+from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.retry import Patience
 from quorate.cli.connections.link import Link
 from quorate.cli.import_export.bulk_client import BucketSource, ClusterAccess, old_nodes_refused
 from quorate.cli.import_export.export_format import Value, marked, read_value, write_line
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT
 from quorate.server.directory.json_files import reason
-from quorate.values.collections.members import TOO_LARGE_FOR_ONE_VALUE
 
 ACCEPT: Final = "add --accept-partial-transactions"
 _SNAPSHOTS_MAX: Final = 10
@@ -125,7 +125,7 @@ class Exporter:
         try:
             values = await self.patience.call(partial(self.source.get, key))
         except CallerError as error:
-            if TOO_LARGE_FOR_ONE_VALUE not in str(error):
+            if code_of(error) is not ReplyCode.COLLECTION_TOO_LARGE:
                 raise
             return None
         if not values:

@@ -26,6 +26,7 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown
 from quorate.base.limits import MIB, VALUE_BYTES_MAX_DEFAULT
+from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.retry import Patience
 from quorate.cli.import_export.bulk_client import BucketSink
 from quorate.cli.import_export.export_format import COLLECTION_TYPES, Value, halves
@@ -33,7 +34,6 @@ from quorate.cli.import_export.journal import FirstPart, Journal, Progress
 from quorate.cli.import_export.rows import Rejected, Row, Rows
 from quorate.dynamo.versions.record import Context
 from quorate.values.elements.changes import NOT_CONTINUED
-from quorate.values.plain.operations import FORGOTTEN
 from quorate.values.versions.context_tokens import decode_context, encode_context
 
 CONCURRENCY_DEFAULT = 64
@@ -48,7 +48,6 @@ IN_DOUBT = (
 _FIELDS_EXPIRED = "expired"
 """Stands for the context of a hash whose fields so far have all expired. Its next part begins the hash."""
 _AFTER_REJECTED = "an earlier part of this collection was rejected"
-_TOO_LARGE = "a value has at most"
 
 InBulk = Callable[[list[Row | Rejected]], Awaitable[list[Row | Rejected]]]
 """A function that stores some rows of a batch by a faster method, and returns the remaining rows."""
@@ -227,7 +226,7 @@ class Importer:
                 return await self._put_value(row, value, operation_id(self.journal.progress.run, row.line), context)
             # The node may refuse the size, because its limit can be lower than the default.
             except CallerError as error:
-                if _TOO_LARGE not in str(error) or (divided := halves(value)) is None:
+                if code_of(error) is not ReplyCode.VALUE_TOO_LARGE or (divided := halves(value)) is None:
                     raise
         after = await self._put_divided(row, divided[0], context)
         await self._put_divided(row, divided[1], after if context is None else context)
@@ -263,9 +262,9 @@ class Importer:
                 return await self.sink.put(row.key, value, operation, context, age_ms)
             except OutcomeUnknown as error:
                 self._may_have_stored = True
-                if NOT_CONTINUED in str(error):
+                if code_of(error) is ReplyCode.COLLECTION_REPLACED:
                     raise CallerError(NOT_CONTINUED) from None
-                if FORGOTTEN in str(error):
+                if code_of(error) is ReplyCode.RETRY_UNTRACEABLE:
                     return None
                 sent_ms = sent_ms or now_ms
                 raise

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from quorate.base.errors import CallerError
+from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.options import check_answerable, confirm, yes_option
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import names_text, show_document, show_line
@@ -44,7 +45,7 @@ def _ask(cluster: Cluster, action: str) -> Any:
     try:
         return cluster.document("KV.LEVEL", action, write=action == "RAISE")
     except CallerError as error:
-        if "unknown command" not in str(error):
+        if code_of(error) is not ReplyCode.UNKNOWN_COMMAND:
             raise
         raise CallerError(
             f"the node at {cluster.node} runs Quorate 0.1, which has no feature levels. Stop all nodes, then start "

@@ -15,9 +15,9 @@ import hiredis
 
 from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown, PeerError, QuorateError, Unavailable
 from quorate.base.limits import MIB
+from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.connections.link import reply_error
 from quorate.server.directory.json_files import reason
-from quorate.values.collections.members import TOO_MUCH
 
 Command = Sequence[bytes]
 Info = dict[str, str]
@@ -204,7 +204,7 @@ def pages(server: Server, reply: Any, request: Request, pace: Pace) -> Iterator[
     `Server.checked`."""
     done, last = 0, None
     while True:
-        if pace.count > 1 and isinstance(reply, Exception) and TOO_MUCH in str(reply):
+        if pace.count > 1 and isinstance(reply, Exception) and code_of(reply) is ReplyCode.READ_TOO_LARGE:
             pace.count = 1
         else:
             yield server.checked(reply)

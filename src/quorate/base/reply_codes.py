@@ -1,0 +1,32 @@
+"""Codes for the error replies that the command line branches on.
+
+An error reply has no field for a code, and the command line also talks to nodes of earlier releases. So each code is a
+fixed phrase within the reply. Released command lines look for the same phrases, which therefore must never change. The
+rest of a message can be reworded freely. `base.failure.Code` does the same for messages between nodes.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+
+
+class ReplyCode(Enum):
+    """The value is the phrase. If a reply has the phrases of several codes, the first in this list counts."""
+
+    COLLECTION_REPLACED = "this collection has expired, or clients have removed or replaced it"
+    RETRY_UNTRACEABLE = "an earlier attempt may have been done, and the key has changed too much since to tell"
+    COLLECTION_TOO_LARGE = "cannot be read, copied or renamed as one value"
+    READ_TOO_LARGE = "a command reads at most"
+    VALUE_TOO_LARGE = "a value has at most"
+    PLAN_IN_PROGRESS = "n, r and w cannot be changed while plan"
+    NOT_ADMIN = " is no admin"
+    UNKNOWN_COMMAND = "unknown command"
+    UNKNOWN_OPTION = "unknown option '"
+    WRONG_ARGUMENT_COUNT = "wrong number of arguments"
+    SNAPSHOT_USAGE = "KV.SNAPSHOT takes"
+
+
+def code_of(error: BaseException) -> ReplyCode | None:
+    """Return the code of the reply that `error` reports, or None if it has none."""
+    text = str(error)
+    return next((code for code in ReplyCode if code.value in text), None)

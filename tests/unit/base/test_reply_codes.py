@@ -1,0 +1,42 @@
+"""The errors that the command line branches on keep their codes, whatever surrounds them in a reply."""
+
+import pytest
+
+from quorate.base.errors import CallerError
+from quorate.base.reply_codes import ReplyCode, code_of
+from quorate.metadata.plans.succession import UNDER_WAY
+from quorate.metadata.users import NO_ADMIN
+from quorate.values.collections.members import TOO_LARGE_FOR_ONE_VALUE, TOO_MUCH
+from quorate.values.elements.changes import NOT_CONTINUED
+from quorate.values.plain.operations import FORGOTTEN
+from tests.unit.resp_session import Session
+
+
+@pytest.mark.parametrize(
+    ("message", "code"),
+    [
+        (NOT_CONTINUED, ReplyCode.COLLECTION_REPLACED),
+        (FORGOTTEN, ReplyCode.RETRY_UNTRACEABLE),
+        (f"{FORGOTTEN}; n2: {NOT_CONTINUED}", ReplyCode.COLLECTION_REPLACED),
+        (TOO_LARGE_FOR_ONE_VALUE, ReplyCode.COLLECTION_TOO_LARGE),
+        (TOO_MUCH, ReplyCode.READ_TOO_LARGE),
+        (f"{UNDER_WAY} p1", ReplyCode.PLAN_IN_PROGRESS),
+        (f"user 'ann'{NO_ADMIN}", ReplyCode.NOT_ADMIN),
+        ("no such key", None),
+    ],
+)
+def test_a_message_has_its_code_inside_a_clients_error(message, code):
+    assert code_of(CallerError(f"KV.PUT failed. n1: {message} (no answer from n3)")) is code
+
+
+@pytest.mark.parametrize(
+    ("command", "code"),
+    [
+        (("KV.NOTHING",), ReplyCode.UNKNOWN_COMMAND),
+        (("KV.GET", "b:k", "NOTHING"), ReplyCode.UNKNOWN_OPTION),
+        (("KV.GET",), ReplyCode.WRONG_ARGUMENT_COUNT),
+        (("KV.SNAPSHOT", "b", "NOTHING"), ReplyCode.SNAPSHOT_USAGE),
+    ],
+)
+def test_a_command_that_the_node_does_not_understand_has_a_code(command, code):
+    assert code_of(CallerError(Session().error(*command))) is code
