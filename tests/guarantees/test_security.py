@@ -379,6 +379,6 @@ def test_a_tls_hello_runs_no_command(step: int) -> None:
 def test_binary_data_is_no_list_of_commands(data: bytes) -> None:
     session = Session()
     session.receive(data)
-    assert "no control characters" in str(session.replies()[0])
+    assert "must not contain control characters" in str(session.replies()[0])
     assert session.transport.closed
     assert session.store.requests == []

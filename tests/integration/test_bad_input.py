@@ -98,7 +98,7 @@ def test_an_address_that_is_not_ours(tmp_path: Path) -> None:
         *("--data", str(tmp_path), "--client-listen", "192.0.2.1:7401", "--peer-listen", peers),
         *("--password", "open sesame", "--new-cluster"),
     )
-    assert "this machine has no such address" in text
+    assert "this machine does not have that address" in text
 
 
 def test_others_could_reach_it(tmp_path: Path) -> None:

@@ -131,7 +131,7 @@ def test_a_running_member_keeps_its_identity(hosts: Hosts, tmp_path: Path) -> No
     listen = [f"127.0.0.9:{port}" for port in free_ports(3)]
     flags = ["--peer-listen", listen[0], "--client-listen", listen[1], "--http-listen", listen[2]]
     said = refused(tmp_path / "h9", "--name", "h5", "--join", hosts.peer(2), "--config", str(hosts.config), *flags)
-    assert f"a member called 'h5' is running at {hosts.peer(5)}" in said
+    assert f"a member named 'h5' is running at {hosts.peer(5)}" in said
 
 
 def is_filled(hosts: Hosts, host: int) -> bool:

@@ -199,7 +199,7 @@ def test_rejected_rows_are_reported_and_the_rest_goes_in(shared_cluster: Cluster
     assert b"imported 2 rows from 5 lines" in done.stdout
     told = done.stderr.decode()
     assert "line 2: not valid JSON" in told
-    assert "line 3: no field 'id'" in told
+    assert "line 3: the row has no field 'id'" in told
     assert "line 4: a value has at most 8388608 bytes" in told
     report = [json.loads(line)["line"] for line in (tmp_path / "mixed.jsonl.rejects.jsonl").read_text().splitlines()]
     assert report == [2, 3, 4]
@@ -211,9 +211,9 @@ def test_csv(shared_cluster: Cluster, tmp_path: Path) -> None:
     path.write_text('email,name\na@x,"Al\nice"\nb@x,Bob,extra\n', encoding="utf-8")
     done = shared_cluster.cli("import", "people", str(path), "--key", "email")
     assert done.returncode == 1
-    assert b"line 4: 3 fields, but the header names 2 columns" in done.stderr
+    assert b"line 4: the row has 3 fields, but the header has 2 columns" in done.stderr
     assert json.loads(shared_cluster.cli("get", "people", "a@x").stdout) == {"email": "a@x", "name": "Al\nice"}
-    assert b"there are: email, name" in shared_cluster.cli("import", "people", str(path), "--key", "id").stderr
+    assert b"The columns are: email, name" in shared_cluster.cli("import", "people", str(path), "--key", "id").stderr
 
 
 def held(bucket: quorate.Bucket, key: str | bytes) -> list[tuple[bytes, str, int]]:

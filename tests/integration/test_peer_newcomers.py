@@ -103,7 +103,7 @@ def test_a_candidate_asks_once_on_a_connection(run: Callable[[Any], None]) -> No
             raw = await raw_candidate(peer)
             raw.write(encode_messages([CANDIDACY] * 3))
             await raw.until_closed()
-            assert "asked more than once" in await log.until("candidate")
+            assert "sent a second request" in await log.until("a node that has not joined")
             assert peer.handler.candidacies == [CANDIDACY]
             raw.writer.close()
 
@@ -117,7 +117,9 @@ def test_a_candidate_that_sends_anything_else_is_cut_off(run: Callable[[Any], No
             raw = await raw_candidate(peer)
             raw.write(encode_messages([WriteReply(1, 0)]))
             await raw.until_closed()
-            assert "a candidate sent a WriteReply, which only members may" in await log.until("candidate")
+            assert "a node that has not joined sent WriteReply, which only members may" in await log.until(
+                "a node that has not joined"
+            )
             assert peer.handler.events == [] and peer.handler.candidacies == []
             raw.writer.close()
 
@@ -357,7 +359,7 @@ def test_nodes_that_know_all_new_addresses_but_not_whose_they_are_find_each_othe
                 for other in here:
                     if other.number != peer.member.number:
                         await peer.until_connected(other.number)
-        assert not any("correct the address" in line for line in log.lines), "others are expected there"
+        assert not any("correct the address" in line.lower() for line in log.lines), "others are expected there"
 
     run(main())
 

@@ -51,7 +51,7 @@ def test_a_range_is_whole_while_a_node_is_down(make_cluster: MakeCluster) -> Non
     backwards = cluster.cli("keys", "events", "--prefix", "{alice}", "--reverse", "--limit", "2", "--json", node=up)
     assert [json.loads(line)["key"] for line in backwards.stdout.splitlines()] == ["{alice}02499", "{alice}02498"]
     refused = cluster.cli("keys", "events", "--prefix", "alice", "--reverse", node=up)
-    assert refused.returncode and b"only keys that share a tag have an order" in refused.stderr
+    assert refused.returncode and b"a range needs a prefix that includes a" in refused.stderr
 
     query = f"prefix={quote('{alice}')}&from=02498&values=true"
     with urlopen(f"http://{cluster.members[up - 1].http_address}/v1/buckets/events/range?{query}") as reply:

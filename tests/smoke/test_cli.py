@@ -121,15 +121,15 @@ def test_bucket_properties_are_the_same_everywhere(shared_cluster: Cluster) -> N
 @pytest.mark.parametrize(
     ("arguments", "code", "message"),
     [
-        (["bucket", "set", "b", "replicas=3"], 1, "unknown bucket property 'replicas'; there are: n, r, w"),
+        (["bucket", "set", "b", "replicas=3"], 1, "unknown bucket property 'replicas'. Supported properties: n, r, w"),
         (["bucket", "set", "b", "r=4"], 1, "r=4 is above n=3"),
         (["bucket", "set", "b", "w=4"], 1, "w=4 is above n=3"),
         (["bucket", "set", "b", "n=4"], 1, "n=4 needs 4 nodes, and the cluster has 3"),
-        (["bucket", "set", "b", "nonsense"], 2, "a property is written NAME=VALUE"),
+        (["bucket", "set", "b", "nonsense"], 2, "expected NAME=VALUE"),
         (["get", "b", "k", "--r", "4"], 1, "4"),
         (["put", "b", "k", "v", "--w", "4"], 1, "4"),
         (["put", "b", "k" * 4097, "v"], 1, "a key has at most 4096 bytes; this one has 4097"),
-        (["put", "b:c", "k", "v"], 1, "neither colons nor control characters"),
+        (["put", "b:c", "k", "v"], 1, "must not contain colons or control characters"),
         (["put", "b", "k", "v", "--context", "no-such-context"], 1, "context"),
         (["put", "b", "k"], 2, "give either a VALUE or --file"),
         (["put", "b", "k", "v", "--ttl", "-1"], 2, "ttl"),

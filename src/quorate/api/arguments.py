@@ -57,7 +57,7 @@ def integer_option(name: str, least: int, most: int, wording: str = NOT_AN_INTEG
 def operation_id(text: bytes, name: str = "OP") -> int:
     """Hash a client's operation id to the 64 bits that a record stores. The result is never 0, which means no id."""
     if not 1 <= len(text) <= OPERATION_ID_BYTES_MAX:
-        raise CallerError(f"{name} has 1 to {OPERATION_ID_BYTES_MAX} bytes; this one has {len(text)}")
+        raise CallerError(f"{name} must have 1 to {OPERATION_ID_BYTES_MAX} bytes, but has {len(text)}")
     return xxh3_64_intdigest(text) or 1
 
 
@@ -78,5 +78,5 @@ def prefix(text: bytes, name: str = "PREFIX") -> bytes:
 
 def cursor(text: bytes, name: str = "CURSOR") -> str:
     if len(text) > _CURSOR_BYTES_MAX or not text.isascii():
-        raise CallerError(f"{name} is not from an earlier page. Start again without it")
+        raise CallerError(f"{name} did not come from an earlier page. Start again without it")
     return text.decode("ascii")

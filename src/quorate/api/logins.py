@@ -253,7 +253,7 @@ class Logins:
         """Refuse a login that waits to be hashed."""
         if self._queue.pop(entry.digest, None) is not None:
             for tell in entry.replies:
-                tell(Refusal("too many clients log in at the same time", 1_000))
+                tell(Refusal("too many clients are logging in at the same time", 1_000))
 
     def _remembered(self, digest: bytes) -> Login | None:
         found = self._right.get(digest)

@@ -68,7 +68,9 @@ class OutcomeUnknown(QuorateError):
         Returns the new context, or raises what a put does. With the asynchronous client, await it.
         """
         if self.repeat is None:
-            raise CallerError("this call cannot be repeated safely: read what is there, then decide")
+            raise CallerError(
+                "this call cannot be retried safely. Read the key, and then decide whether to write again"
+            )
         return self.repeat(timeout_ms)
 
 

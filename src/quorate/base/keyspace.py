@@ -122,9 +122,7 @@ def check_tag(bucket: bytes, prefix: bytes) -> int:
     slot = slot_of_tag(bucket, prefix)
     if slot is None:
         shown = prefix[:32].decode("utf-8", "replace")
-        raise CallerError(
-            f"only keys that share a tag have an order: begin with {{tag}}, such as {{alice}}, not '{shown}'"
-        )
+        raise CallerError(f"a range needs a prefix that includes a {{tag}}, such as {{alice}}; got '{shown}'")
     return slot
 
 
@@ -201,9 +199,9 @@ def is_bucket_name(name: bytes) -> bool:
 
 def check_bucket_name(bucket: bytes) -> None:
     if not 1 <= len(bucket) <= BUCKET_NAME_BYTES_MAX:
-        raise CallerError(f"a bucket's name has 1 to {BUCKET_NAME_BYTES_MAX} bytes; this one has {len(bucket)}")
+        raise CallerError(f"a bucket name must have 1 to {BUCKET_NAME_BYTES_MAX} bytes, but has {len(bucket)}")
     if not is_bucket_name(bucket):
-        raise CallerError("a bucket's name holds neither colons nor control characters")
+        raise CallerError("a bucket name must not contain colons or control characters")
 
 
 def check_key(key: bytes) -> None:

@@ -35,7 +35,9 @@ async def write_if(session: Session, conditions: Sequence[Condition], writes: Se
     # Sort the keys, because the runner batches transactions whose lists of keys are equal.
     keys = sorted({*[one.key for one in conditions], *[(one.bucket, one.key) for one in writes]})
     if len(keys) > ISOLATED_KEYS_MAX:
-        raise CallerError(f"a transaction uses at most {ISOLATED_KEYS_MAX} keys; this one has {len(keys)}")
+        raise CallerError(
+            f"a transaction can use at most {ISOLATED_KEYS_MAX} keys, but this one has {len(keys)}; split it"
+        )
     require_no_conflicts(session.store, keys, "transactions need")
     for write in writes:
         session.database.check_value(write.value)

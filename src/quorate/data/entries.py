@@ -139,7 +139,7 @@ def _contains(row: Row, kind: bytes, text: bytes) -> bool:
 
 def _index(text: bytes) -> int:
     if not text.isdigit() or len(text) > 18:
-        raise CallerError("a position in a list or sorted set is a number, from 0")
+        raise CallerError("a position in a list or sorted set must be a number, starting at 0")
     return int(text)
 
 
@@ -226,7 +226,7 @@ async def set_member(
         except ValueError:
             score = float("nan")
         if isnan(score):
-            raise CallerError("a score is a number, such as 1 or -0.5")
+            raise CallerError("a score must be a number, such as 1 or -0.5")
         stored = score_of(score)
     if seen is not None:
         found = await elements.look(session, key, kind, lambda members: members.named(kind + name), before_write=True)

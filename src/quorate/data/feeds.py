@@ -96,7 +96,7 @@ async def wait(session: Session, node: Store, bucket: bytes, page: ChangesPage, 
 
 def _identity(node: Store, bucket: bytes) -> tuple[int, int]:
     if not node.serves:
-        raise Failed(Failure("unavailable", "this node does not know the cluster's change feeds yet"))
+        raise Failed(Failure("unavailable", "this node has not loaded the cluster's change feeds yet; try again"))
     feed = feed_in(node.indexes.declared(bucket))
     if feed is None:
         raise CallerError(NO_FEED)

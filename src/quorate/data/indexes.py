@@ -59,7 +59,7 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
     check_bucket_name(bucket)
     require(session.account, Need.READ, bucket)
     if not node.serves:
-        raise Failed(Failure("unavailable", "this node does not know the cluster's indexes yet"))
+        raise Failed(Failure("unavailable", "this node has not loaded the cluster's indexes yet; try again"))
     index = named(node.indexes.declared(bucket), request.name)
     span = _span_of(index, request)
     tag = xxh3_64_digest(repr((index.id, node.bucket_epoch(bucket), span.begin, span.end, span.reverse)).encode())
@@ -109,10 +109,12 @@ def _bound(index: Index, text: bytes | None) -> bytes:
     if text is None:
         return b""
     if len(text) >= TEXT_BYTES_MAX:
-        raise CallerError(f"a query's values have fewer than {TEXT_BYTES_MAX} bytes; this one has {len(text)}")
+        raise CallerError(f"a query's value must have fewer than {TEXT_BYTES_MAX} bytes, but has {len(text)}")
     term = term_of(index, text)
     if term is None:
-        raise CallerError(f"index '{index.name}' is on numbers; got '{text[:32].decode(errors='replace')}'")
+        raise CallerError(
+            f"index '{index.name}' is a number index, so it needs a number; got '{text[:32].decode(errors='replace')}'"
+        )
     return term
 
 
@@ -193,7 +195,11 @@ class Walk:
         keys = list(dict.fromkeys([key for _, key in batch if key not in self._found]))
         hits = self._ahead + [hit for some in await for_each(self._session, keys, self._read) for hit in some]
         if self._epoch != self._node.bucket_epoch(self._request.bucket):
-            raise Failed(Failure("unavailable", "the bucket was deleted or replaced during the query"))
+            raise Failed(
+                Failure(
+                    "unavailable", "the bucket was deleted or replaced during the query. Start again without a cursor"
+                )
+            )
         self._listed = EntriesPage(unread, self._listed.rest)
         self.rest = rest = span.after(b"".join(batch[-1])) if unread else self._listed.rest
         self._ahead = [hit for hit in hits if rest is not None and rest.contains(hit.place)]

@@ -36,11 +36,11 @@ from quorate.values.requests import PutRequest
 T = TypeVar("T")
 
 _ASK_AGAIN_MS: Final = 100
-_NO_LOCK: Final = "the coordinator of a key did not answer, and nothing was written"
+_NO_LOCK: Final = "a key's coordinator did not answer, and nothing was written; try again"
 _COPIED: Final = "the value was copied, but may still be in the old key; read both keys"
 _IN_BOTH: Final = "the value was copied, and is still in the old key too"
 _RACED: Final = Failure("unknown", "another client may have taken the same value")
-_OVERTAKEN: Final = Failure("unknown", "another store or move may have written the key at the same time")
+_OVERTAKEN: Final = Failure("unknown", "another …STORE command or move may have written the key at the same time")
 
 
 async def run(session: Session, source: Key, target: Key, body: Callable[[Session], Operation[T]]) -> T:

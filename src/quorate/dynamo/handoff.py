@@ -166,7 +166,7 @@ class Handoff:
             hint = unpack_hint(stored_key, stored)
             record_of(stored_key, hint)
             if not is_storage_key(split_hint_key(stored_key)[1], self._view.ring.partitions):
-                raise DamagedRecord(f"the hint under {stored_key!r} is for no key, and counts as lost")
+                raise DamagedRecord(f"the hint under {stored_key!r} has an invalid key, and counts as lost")
         except DamagedRecord as error:
             log.error("%s", error)
             self._ports.count("hints_damaged")

@@ -98,7 +98,9 @@ class LostDisks(NamedTuple):
         found = self.exposure(metadata)
         cause = f"because {_members(metadata, self.emptied)} started with empty disks"
         if self.silent:
-            cause += f". Start or remove {_members(metadata, self.silent)}, to learn which have had transactions"
+            cause += (
+                f". Start or remove {_members(metadata, self.silent)} to find out which buckets have had transactions"
+            )
         accept = "restart the emptied nodes with `--accept-partial-transactions` to keep the keys as they are"
         if found.buckets:
             where = "any conflicts=none bucket" if found.spreads else "these buckets"

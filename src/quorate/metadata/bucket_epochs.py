@@ -32,7 +32,7 @@ from quorate.base.ranges import Bucket, Count
 ENTRIES_MAX: Final = 20_000
 """The most buckets that can have their own `Entry`. A bucket gets one when it is deleted or replaced individually."""
 FREED_TOGETHER_MAX: Final = 128
-NOT_STAGED: Final = "the load was cancelled: the bucket was deleted, or another load of it has begun"
+NOT_STAGED: Final = "the load was cancelled: the bucket was deleted, or another load of it has started"
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):

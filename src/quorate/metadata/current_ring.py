@@ -50,9 +50,7 @@ HESITATION_MS: Final = 2.0 * RECONNECT_DELAY_MAX_MS
 ASK_INTERVAL_MS: Final = 100.0
 """The minimum time between two requests to the same member for its ring."""
 
-NOT_TOLD: Final = (
-    "this node's store is new, or was set back to an earlier state: it waits for the other nodes; ask one of them"
-)
+NOT_TOLD: Final = "this node's store is new or was restored, and it is waiting for the other nodes; use one of them"
 WIPED: Final = (
     "this node's store is empty, and no member with data has answered yet. Start another member, or restart this node"
     " with that member's cluster file (--cluster). If there is no other, the data is lost: start a new cluster with an"
@@ -189,7 +187,7 @@ class CurrentRing(LocalRing):
         def synced(error: StorageError | None) -> None:
             if error is not None or self.failed:
                 self.failed = True
-                self._on_failure(error or StorageError("the ledger of rings could not be written"))
+                self._on_failure(error or StorageError("this node could not store the ring. Check its disk"))
                 failed()
                 return
             reply = held.saved()

@@ -125,7 +125,7 @@ def changed_users(users: Users, name: str, change: UserChange, password: Passwor
     if known is None and password is None:
         raise CallerError(f"there is no user '{name}'. `quorate user set {name}` adds one")
     if known is None and len(users) >= USERS_MAX:
-        raise CallerError(f"there are {USERS_MAX} users already. Delete one first")
+        raise CallerError(f"the cluster already has {USERS_MAX} users, which is the limit. Delete one first")
     user = known or User()
     passwords = user.passwords[-1:] if change.drop_old else user.passwords
     if password is not None:
@@ -147,7 +147,7 @@ def changed_users(users: Users, name: str, change: UserChange, password: Passwor
 def without_user(users: Users, name: str) -> dict[str, User]:
     """Return `users` without the user `name`. Raises `CallerError` if there is no such user."""
     if name not in users:
-        raise CallerError(f"there is no user '{name}'. `quorate user list` shows all")
+        raise CallerError(f"there is no user '{name}'. `quorate user list` lists the users")
     return {other: user for other, user in users.items() if other != name}
 
 
@@ -169,14 +169,14 @@ def _check_name(name: str) -> None:
     if name == DEFAULT_USER:
         raise CallerError("the user 'default' always has every right; its password is in the nodes' configuration")
     if not 1 <= len(name) <= NAME_LENGTH_MAX or not all(one.isalnum() or one in "._-@" for one in name):
-        raise CallerError(f"a user's name has 1 to {NAME_LENGTH_MAX} letters, digits, and any of . _ - @")
+        raise CallerError(f"a user name must have 1 to {NAME_LENGTH_MAX} letters, digits or any of . _ - @")
 
 
 def _patterns(patterns: Sequence[str]) -> list[str]:
     found = sorted(set(patterns))
     if len(found) > PATTERNS_MAX:
         raise CallerError(
-            f"a user has rights to at most {PATTERNS_MAX} buckets or prefixes; use a prefix such as 'app*'"
+            f"a user can have rights to at most {PATTERNS_MAX} buckets or prefixes; use a prefix such as 'app*'"
         )
     for pattern in found:
         if pattern != ANY:

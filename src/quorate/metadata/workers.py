@@ -54,7 +54,7 @@ def called(everybody: Sequence[N], name: str) -> list[N]:
     found = [one for host_name in meant for _, one in sorted(hosts[host_name], key=lambda pair: (pair[0], pair[1].id))]
     if len({one.host for one in found}) > 1:
         names = ", ".join(one.name for one in found)
-        raise CallerError(f"{names} are on different hosts, so they are no workers of one: name each by itself")
+        raise CallerError(f"{names} are on different hosts, so they are not workers of one host. Name each separately")
     return found
 
 

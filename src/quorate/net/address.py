@@ -30,7 +30,7 @@ def split_address(address: str) -> tuple[str, int]:
         shown = "this" if colon else repr(address)  # The text after a colon could be a password.
         raise CallerError(f"{shown} is not an address: write host:port, with an IPv6 host in brackets")
     if not (port.isascii() and port.isdigit() and len(port) <= _PORT_DIGITS_MAX and 0 < int(port) <= PORT_MAX):
-        raise CallerError(f"the address of {host!r} has no port between 1 and {PORT_MAX} after its last colon")
+        raise CallerError(f"the address of {host!r} needs a port from 1 to {PORT_MAX}, as in host:port")
     return host, int(port)
 
 

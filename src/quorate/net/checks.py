@@ -34,18 +34,20 @@ class Checks:
 
     def _key(self, key: bytes) -> None:
         if not is_storage_key(key, self._partitions):
-            raise PeerError(f"a peer named {key!r} as a key, which it is not")
+            raise PeerError(f"a peer sent the invalid key {key!r}")
 
     def partitions(self, numbers: Iterable[int]) -> None:
         for number in numbers:
             if number >= self._partitions:
-                raise PeerError(f"a peer named partition {number}, and there are {self._partitions}")
+                raise PeerError(f"a peer named partition {number}, but there are only {self._partitions}")
 
     def time(self, time_ms: int) -> None:
         if time_ms > self._clock.wall_ms() + CLOCKS_APART_MAX_MS:
-            raise PeerError("a peer's time is more than a century ahead: set the clock of that node, or of this one")
+            raise PeerError(
+                "a peer's clock is more than a century ahead of this node's. Correct the clock that is wrong"
+            )
 
     def member(self, number: int) -> None:
         """Reject an impossibly high member number. There is a margin, as the sender may know of newer members."""
         if number > self._last_number() + MEMBERS_MAX:
-            raise PeerError(f"a peer named member {number}, which this cluster cannot have")
+            raise PeerError(f"a peer sent the invalid member number {number}")

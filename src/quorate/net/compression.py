@@ -50,7 +50,7 @@ def expanded(body: Body) -> bytes:
     try:
         whole = stream.decompress(body, BODY_BYTES_MAX)
     except zlib.error as error:
-        raise PeerError(f"a peer sent a frame that cannot be expanded: {error}") from error
+        raise PeerError(f"a peer sent a frame that cannot be decompressed: {error}") from error
     if not stream.eof or stream.unused_data or not whole:
-        raise PeerError("a peer sent a compressed frame that is not whole, or too large")
+        raise PeerError("a peer sent a compressed frame that is truncated or too large")
     return whole

@@ -95,7 +95,7 @@ class Dispatch:
             if not issubclass(type(operation), IdBlock):
                 return
         if type(message) not in operation.reply_kinds:
-            raise PeerError(f"a {type(message).__name__} came where another reply belongs")
+            raise PeerError(f"a peer sent an unexpected reply of type {type(message).__name__}")
         self.replier = member
         self.reply_age_ms = age_ms
         operation.on_reply(member, message)

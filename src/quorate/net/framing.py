@@ -72,7 +72,7 @@ class FrameReader:
             if not _TIME_BYTES < length <= self.limit_bytes:
                 raise self._bad_length(length)
             if not 0.0 <= sent_ms <= SENT_MS_MAX:
-                raise PeerError(f"a frame was sent at {sent_ms!r} ms, which no clock shows")
+                raise PeerError(f"a frame has the invalid send time {sent_ms!r} ms")
             end = at + _LENGTH_BYTES + length
             if end > size:
                 break
@@ -95,6 +95,6 @@ class FrameReader:
 
     def _bad_length(self, length: int) -> PeerError:
         return PeerError(
-            f"a frame declares {length} bytes, allowed are {_TIME_BYTES + 1} to {self.limit_bytes}: "
-            "is something else than a Quorate node speaking to the peer port?"
+            f"a frame declares {length} bytes, but must have {_TIME_BYTES + 1} to {self.limit_bytes}. Check that only "
+            "Quorate nodes connect to the peer port"
         )

@@ -278,7 +278,7 @@ class Handshake:
                 self._finish(welcome.greeting)
                 return None
         awaited = self._state.name.removeprefix("AWAIT_").capitalize()
-        raise self._refused(RefusalCode.PROTOCOL, f"{type(frame).__name__} came while this side waits for a {awaited}")
+        raise self._refused(RefusalCode.PROTOCOL, f"received {type(frame).__name__} while waiting for a {awaited}")
 
     def _on_hello(self, hello: Hello, body: bytes) -> bytes:
         self._claimed = hello.number
@@ -318,7 +318,9 @@ class Handshake:
     def _check_protocol(self, hello: Hello) -> None:
         ours = self._identity
         if hello.magic != MAGIC or len(hello.nonce) != NONCE_BYTES:
-            raise self._refused(RefusalCode.PROTOCOL, "this is not a Quorate hello")
+            raise self._refused(
+                RefusalCode.PROTOCOL, "the other side is not a Quorate node. Check the address and port"
+            )
         self._check_level(hello)
         if max(hello.wire_version_min, ours.wire_version_min) > min(hello.wire_version, ours.wire_version):
             older, newer = (hello, ours) if hello.wire_version < ours.wire_version_min else (ours, hello)
@@ -348,8 +350,8 @@ class Handshake:
         if not known.cluster_id or not (ignorant or claim.cluster_id == known.cluster_id):
             raise self._refused(
                 RefusalCode.WRONG_CLUSTER,
-                f"{_printable(hello.name)} belongs to cluster {_printable(hello.cluster_id)}, {ours.name} to "
-                f"{ours.cluster_id}: clusters never merge, correct the address or the data directory",
+                f"{_printable(hello.name)} belongs to cluster {_printable(hello.cluster_id)}, but {ours.name} to "
+                f"{ours.cluster_id}. Clusters cannot merge: correct the address or the data directory",
             )
 
     def _check_identity(self, hello: Hello) -> Member:
@@ -365,16 +367,16 @@ class Handshake:
                 raise self._removed()
             return stranger
         if self._expected is not None and hello.number == CANDIDATE:
-            raise self._refused(RefusalCode.NO_MEMBER, f"{stranger.name} waits to become a member")
+            raise self._refused(RefusalCode.NO_MEMBER, f"{stranger.name} has not joined the cluster yet")
         if self._expected is not None and hello.number != self._expected:
             raise self._refused(
                 RefusalCode.WRONG_IDENTITY,
-                f"{ours.name} dialled member {self._expected} and {stranger.name}, member {hello.number}, answered: "
-                "correct the address",
+                f"{ours.name} connected to the address of member {self._expected}, but {stranger.name} (member "
+                f"{hello.number}) answered. Correct the address",
             )
         if CANDIDATE in (ours.number, hello.number):
             if ours.number == CANDIDATE and self._role is Role.ACCEPTOR and hello.number != CANDIDATE:
-                raise self._refused(RefusalCode.NO_MEMBER, f"{ours.name} waits to become a member")
+                raise self._refused(RefusalCode.NO_MEMBER, f"{ours.name} has not joined the cluster yet")
             return stranger
         member = self._members.get(hello.number)
         known = [CANDIDATE, ours.number, *self._members, *(gone.number for gone in self._departed)]
@@ -388,14 +390,14 @@ class Handshake:
         if member is None and hello.number != ours.number:
             raise self._refused(
                 RefusalCode.UNKNOWN_MEMBER,
-                f"{name} (member {hello.number}, id {_printable(hello.id)}) is not in the ring that {ours.name} knows: "
-                "a removed node never returns under its old id, join as a new one",
+                f"{name} (member {hello.number}, id {_printable(hello.id)}) is not in the ring that {ours.name} has. "
+                "A removed node cannot rejoin: start it with an empty data directory, and join it as a new node",
             )
         if member is None or member.id != hello.id:
             raise self._refused(
                 RefusalCode.WRONG_IDENTITY,
-                f"{name} claims to be member {hello.number} with id {_printable(hello.id)}, but the ring that "
-                f"{ours.name} knows has id {member.id if member else ours.id} there",
+                f"{name} claims to be member {hello.number} with id {_printable(hello.id)}, but in the ring that "
+                f"{ours.name} has, that member's id is {(member.id if member else ours.id)}",
             )
         return member
 
@@ -405,7 +407,7 @@ class Handshake:
         return self._refused(
             RefusalCode.REMOVED,
             f"{claimant.name} (member {claimant.number}, id {_printable(claimant.id)}) was removed from the cluster "
-            "and never returns under its old id: give it an empty data directory, and join it as a new node",
+            "and cannot rejoin: start it with an empty data directory, and join it as a new node",
         )
 
     def _mac(self, key: bytes, prover: Role) -> bytes:
@@ -423,8 +425,8 @@ class Handshake:
         if CANDIDATE in (ours.number, claimant.number):
             raise self._refused(
                 RefusalCode.WRONG_SECRET,
-                f"{claimant.name} does not hold the cluster secret that {ours.name} holds: give both the same one. "
-                "`quorate secret show` prints that of a member",
+                f"{claimant.name} has a different cluster secret from {ours.name}. Give both the same one: `quorate "
+                "secret show` prints a member's secret",
             )
         raise self._refused(
             RefusalCode.WRONG_SECRET,

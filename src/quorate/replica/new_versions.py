@@ -90,16 +90,16 @@ replicas reported, and a record that removes any large collections among those
 (`values.collections.conflicts.reset_of`)."""
 
 _NO_TOTALS: Final = (
-    "the context cannot carry all counters of this key, and this node holds another version of them, so increments "
-    "could count twice; read the key again, or subtract what you have read with HINCRBY or ZINCRBY"
+    "this key has too many counters for a context, and they have changed since your read, so increments could count "
+    "twice; read the key again, or subtract what you have read with HINCRBY or ZINCRBY"
 )
 _CONVERTED: Final = (
-    "since this context was read, the key has changed, and so has its bucket's conflicts or its stored form, so "
-    "increments could count twice; read the key again"
+    "the key has changed since this context was read, and so has its storage format or its bucket's conflicts "
+    "setting, so increments could count twice; read the key again"
 )
 _NO_LOG: Final = "this HyperLogLog has grown too much since the read to remove only what was read; read the key again"
 _ENDED_MEANWHILE: Final = "another client may have changed, replaced or deleted its value in the meantime"
-_TAKEN: Final = "another client has taken or changed its value in the meantime"
+_TAKEN: Final = "another client has removed or changed its value in the meantime"
 
 
 class Redo:

@@ -201,9 +201,9 @@ def check_disk(path: Path) -> Finding:
     free = disk.f_bavail / max(1, disk.f_blocks)
     text = f"{disk.f_bavail * disk.f_frsize / 1024**3:,.1f} GiB free ({free:.0%}), {sync_ms:.1f} ms for a sync"
     if free < NodeOptions().disk_free_fraction_min:
-        return Finding("disk", "problem", f"{text}. A node would refuse writes: free space")
+        return Finding("disk", "problem", f"{text}. A node would refuse writes: free some space")
     if (kind := file_system_type(folder)) in _VOLATILE:
-        return Finding("disk", "warning", f"{text}, on {kind}, which does not outlive its machine or container")
+        return Finding("disk", "warning", f"{text}, on {kind}, which is erased when its machine or container stops")
     if free < FREE_FRACTION_WANTED:
         return Finding("disk", "warning", f"{text}. Keep {FREE_FRACTION_WANTED:.0%} free")
     if sync_ms > SYNC_MS_WANTED:
@@ -299,7 +299,11 @@ def check_names(
         host, here = split_address(address)[0], split_address(found[address])[0]
         if is_loopback(here) and not is_loopback(host):
             remedy = "Correct /etc/hosts, or listen on an address"
-            return Finding("names", "problem", f"{host} is {here} here, so other machines cannot connect. {remedy}")
+            return Finding(
+                "names",
+                "problem",
+                f"{host} resolves to {here} on this host, so other machines cannot connect. {remedy}",
+            )
     # A name may lead to this machine's loopback here, and to its address elsewhere.
     if is_loopback(split_address(told["peer"])[0]):
         remote = [address for address in others if not is_loopback(split_address(found[address])[0])]

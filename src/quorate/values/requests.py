@@ -95,4 +95,4 @@ class ForwardPut(PeerRequest, frozen=True, tag=6):
 
     def check(self, checks: Checks) -> None:
         if not are_possible(self.request.changes):
-            raise PeerError("a peer forwarded changes of elements that no node makes")
+            raise PeerError("a peer forwarded invalid changes of elements")

@@ -270,7 +270,7 @@ def test_a_restored_node_serves_no_client_before_it_has_met_its_peers() -> None:
     cluster.join(2)
     cluster.world.run(20_000)
     refused = cluster.put(2, KEY, b"3", EMPTY_CONTEXT, w=1)
-    assert isinstance(refused, Failure) and "set back to an earlier state" in refused.message
+    assert isinstance(refused, Failure) and "was restored" in refused.message
     assert isinstance(cluster.get(2, KEY, r=1), Failure)
     cluster.heal()
     cluster.world.run(1_000)

@@ -353,7 +353,7 @@ def test_a_removed_node_can_join_only_with_a_new_id() -> None:
     old = cluster.wait_to_join(REMOVED)
     assert "was removed from this cluster" in cluster.refused[old.id]
     refused: object = cluster.call(lambda reply: cluster.nodes[1].plan(MembershipChange("join", "n2"), reply))
-    assert isinstance(refused, Failure) and "no node called 'n2' waits to join" in refused.message
+    assert isinstance(refused, Failure) and "no node named 'n2' is waiting to join" in refused.message
     assert cluster.ring_now().version == version
     del cluster.waiting[old.id]
     new = cluster.wait_to_join(REMOVED, id="ef" * 16)

@@ -212,7 +212,7 @@ def test_a_strict_bucket_does_not_promise_what_nobody_in_reach_can_know(delete: 
     cluster.world.run(20)
     result = cluster.delete(3, b"k", None) if delete else cluster.put(3, b"k", b"new")
     assert not isinstance(result, PutResult) and result.kind == "unknown"
-    assert "out of reach" in result.message
+    assert "unreachable nodes" in result.message
 
 
 @pytest.mark.extended

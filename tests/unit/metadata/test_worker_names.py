@@ -140,5 +140,5 @@ def test_a_weight_is_given_to_all_workers_of_a_host() -> None:
 
 def test_a_host_that_is_all_there_is_cannot_leave() -> None:
     ring = staged(create_ring("c" * 32, workers_of(1, 2), 16))
-    with pytest.raises(CallerError, match="these are all members that there are"):
+    with pytest.raises(CallerError, match="cannot remove all members"):
         plan_leave(ring, [1, 2], [Quorum(1, 1, 1)])

@@ -65,7 +65,7 @@ def test_two_candidates_of_one_name_are_told_apart_by_their_ids() -> None:
     cluster = with_waiting_host("n9", 4, 5)
     cluster.wait_to_join(6, name="n9.2", host="h9")
     refused = cluster.call(lambda reply: cluster.nodes[1].plan(MembershipChange("join", "n9"), reply))
-    assert isinstance(refused, Failure) and "2 candidates are called 'n9.2'" in refused.message
+    assert isinstance(refused, Failure) and "2 waiting nodes are named 'n9.2'" in refused.message
 
 
 @pytest.mark.extended

@@ -89,7 +89,7 @@ def test_the_limit_counts_what_follows_the_length() -> None:
 
 @pytest.mark.parametrize("sent_ms", [math.nan, math.inf, -math.inf, -1.0, 1e300])
 def test_a_time_that_no_clock_shows_is_refused(sent_ms: float) -> None:
-    with pytest.raises(PeerError, match="no clock shows"):
+    with pytest.raises(PeerError, match="invalid send time"):
         read_all(FrameReader(100), frame(b"abc", sent_ms))
 
 

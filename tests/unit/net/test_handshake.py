@@ -76,7 +76,7 @@ def test_a_member_that_the_ring_does_not_know_is_refused() -> None:
     """An example is a node whose join was aborted: its number is not in the ring, and will never be reused."""
     who, error, told = refusal(dialer(), acceptor(members=REMAINING))
     assert who == "acceptor" and error.code == told.code == RefusalCode.UNKNOWN_MEMBER
-    assert error.number == 2 and member_id(2) in told.reason and "never returns" in told.reason
+    assert error.number == 2 and member_id(2) in told.reason and "cannot rejoin" in told.reason
     assert not told.proven
 
 
@@ -96,7 +96,7 @@ def test_a_removed_node_is_refused_by_that_name_and_can_be_sure_of_it(claim: Ide
     who, error, told = refusal(dialer(expected, identity=claim), acceptor(members=REMAINING, departed=DEPARTED))
     assert who == "acceptor" and error.code == told.code == RefusalCode.REMOVED
     assert told.proven and claim.name in told.reason and claim.id in told.reason
-    assert told.reason.endswith("give it an empty data directory, and join it as a new node")
+    assert told.reason.endswith("start it with an empty data directory, and join it as a new node")
 
 
 def test_who_does_not_hold_the_secret_is_not_told_who_was_removed() -> None:
@@ -199,7 +199,7 @@ def test_ourselves_are_refused() -> None:
 def test_another_member_than_the_one_dialled_is_refused_by_the_dialer() -> None:
     who, error, _ = refusal(dialer(expected=3), acceptor())
     assert who == "dialer" and error.code == RefusalCode.WRONG_IDENTITY
-    assert "dialled member 3" in error.reason and "member 1" in error.reason
+    assert "the address of member 3" in error.reason and "member 1" in error.reason
 
 
 def test_a_dialer_with_the_wrong_secret_is_refused_by_the_acceptor() -> None:
@@ -344,7 +344,7 @@ def test_a_proof_cannot_be_relayed_to_a_third_member() -> None:
     """Member 2 dials the attacker, who passes everything on to member 3, to be taken there for member 2's choice."""
     ours, third = dialer(expected=1), acceptor(identity=make_identity(3))
     answer = third.receive(ours.start() or b"")
-    with pytest.raises(HandshakeRefused, match="dialled member 1"):
+    with pytest.raises(HandshakeRefused, match="the address of member 1"):
         ours.receive(answer or b"")
 
 
@@ -382,21 +382,21 @@ def test_nothing_but_a_hello_comes_first(body: bytes) -> None:
 def test_a_second_hello_is_refused() -> None:
     theirs, hello = acceptor(), dialer().start() or b""
     theirs.receive(hello)
-    with pytest.raises(HandshakeRefused, match="Hello came while this side waits for a Proof"):
+    with pytest.raises(HandshakeRefused, match="received Hello while waiting for a Proof"):
         theirs.receive(hello)
 
 
 def test_a_welcome_does_not_replace_the_proof() -> None:
     theirs = acceptor()
     theirs.receive(dialer().start() or b"")
-    with pytest.raises(HandshakeRefused, match="waits for a Proof"):
+    with pytest.raises(HandshakeRefused, match="waiting for a Proof"):
         theirs.receive(encode(Welcome(b"\0" * 32)))
 
 
 @pytest.mark.parametrize("size", [0, 1, NONCE_BYTES - 1, NONCE_BYTES + 1])
 def test_a_nonce_has_one_length(size: int) -> None:
     hello = msgspec.msgpack.decode(dialer().start() or b"", type=Hello)
-    with pytest.raises(HandshakeRefused, match="not a Quorate hello"):
+    with pytest.raises(HandshakeRefused, match="not a Quorate node"):
         acceptor().receive(encode(msgspec.structs.replace(hello, nonce=b"n" * size)))
 
 

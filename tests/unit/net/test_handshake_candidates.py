@@ -85,5 +85,5 @@ def test_a_member_and_a_candidate_that_was_dialled_do_not_connect() -> None:
     who, error, told = refusal(dialer(), founder())
     assert who == "acceptor" and error.code == told.code == RefusalCode.NO_MEMBER
     hello = Hello("quorate", FEATURE_LEVEL_MAX, FEATURE_LEVEL_MAX, CLUSTER_ID, CANDIDATE, "cb" * 16, "n8", nonce(3))
-    with pytest.raises(HandshakeRefused, match="no member yet: n8 waits to become a member"):
+    with pytest.raises(HandshakeRefused, match="no member yet: n8 has not joined the cluster yet"):
         dialer().receive(encode(hello))

@@ -241,7 +241,7 @@ def test_the_operation_id_of_another_write_is_refused(node: int, other: dict[str
     cluster.world.run(5)
     result = cluster.put(node, b"k", **{"value": b"v", "operation": 7, **other})
     assert isinstance(result, Failure)
-    assert (result.kind, "an operation id of its own for each write" in result.message) == ("caller", True)
+    assert (result.kind, "Use a new id for each write" in result.message) == ("caller", True)
     assert cluster.values(1, b"k", r=3) == [b"v"]
 
 

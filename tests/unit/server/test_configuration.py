@@ -40,7 +40,7 @@ def test_flags_override_the_file(tmp_path: Path) -> None:
         ("weight = 0", "weight must be from 1 to 1000; got 0"),
         ("engine = 'bolt'", "Invalid enum value 'bolt'"),
         ("client_listen = '7401'", "client_listen: '7401' is not an address"),
-        ("peer_advertise = 'a:99999'", "peer_advertise: .*no port between"),
+        ("peer_advertise = 'a:99999'", "peer_advertise: .*needs a port from"),
         ("partitions = 1000", "a power of two from 1 to 16384; got 1000"),
         ("value_bytes_max = 1", "value_bytes_max must be from 1024 to"),
         ("cache_bytes_max = 1000", "cache_bytes_max must be at least 25165824, or 0 for a share"),

@@ -149,7 +149,7 @@ async def cluster_at(address: str, node_id: str, secrets: tuple[bytes, ...], tls
         link.write(handshake.start(link.channel) or b"")
         proof = handshake.receive(await link.frame())
         if not handshake.peer_cluster_id:
-            raise PeerError("it is no member yet")
+            raise PeerError("that node is not a member of a cluster yet")
         try:
             link.write(proof or b"")
             handshake.receive(await link.frame())
@@ -210,7 +210,9 @@ async def _connected(address: str, tls: PeerTls) -> AsyncIterator[_Link]:
     try:
         transport = await connect(tls, lambda: protocol, *split_address(address))
     except ssl.SSLError as error:
-        raise PeerError(f"no TLS handshake with what answers there: {error.reason or error}") from None
+        raise PeerError(
+            f"the TLS handshake failed: {error.reason or error}. Check that the address is a Quorate node's peer port"
+        ) from None
     writer = asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop())
     try:
         yield _Link(reader, writer)

@@ -263,7 +263,7 @@ class PeerConnection:
         """Close the connection if the peer has been silent too long, and ping if this side has. Runs every ping
         interval."""
         if self._silent_ticks >= SILENCE_TICKS_MAX:
-            self._fail(PeerError(f"nothing came for {PEER_SILENCE_TIMEOUT_MS} ms, not even a ping"))
+            self._fail(PeerError(f"the peer sent nothing for {PEER_SILENCE_TIMEOUT_MS} ms, not even a ping"))
             return
         self._silent_ticks += 1
         if self.counters.frames_out == self._frames_out_at_tick:
@@ -313,14 +313,16 @@ class PeerConnection:
 
     def _on_early_frame(self, sent_ms: float, body: Body) -> None:
         """Reject a frame from a peer that is authenticated but not admitted yet."""
-        raise PeerError("a frame came before the handshake was done")
+        raise PeerError("the peer sent a message before the end of the handshake")
 
     def _on_candidate_frame(self, _sent_ms: float, body: Body) -> None:
         for message in self._codec.decode(body):
             if type(message) is not Candidacy:
-                raise PeerError(f"a candidate sent a {type(message).__name__}, which only members may")
+                raise PeerError(
+                    f"a node that has not joined sent {type(message).__name__}, which only members may send"
+                )
             if self.counters.frames_in:
-                raise PeerError("a candidate asked more than once on its connection")
+                raise PeerError("a node that has not joined sent a second request on its connection")
             self.counters.frames_in = 1
             try:
                 self._on_candidacy(replace(message, key=proven_key(message.key, self._channel)), self._answer)
@@ -408,7 +410,9 @@ class PeerConnection:
     def _write_split(self, messages: list[PeerMessage]) -> None:
         """Send `messages`, which do not fit in one frame, as several."""
         if len(messages) == 1:
-            log.error("a %s for member %d fits in no frame; it is lost", type(messages[0]).__name__, self.member)
+            log.error(
+                "a %s for member %d is too large to send, and was dropped", type(messages[0]).__name__, self.member
+            )
             return
         middle = len(messages) // 2
         for part in (messages[:middle], messages[middle:]):
@@ -422,7 +426,7 @@ class PeerConnection:
         """True if a message of `weight` fits in a frame, and the output buffer has room for `queued_bytes`."""
         assert self._transport is not None
         if weight > MESSAGE_BYTES_MAX:
-            log.error("a message of %d bytes for member %d fits in no frame; it is not sent", weight, self.member)
+            log.error("a message of %d bytes for member %d is too large to send, and was dropped", weight, self.member)
         elif queued_bytes + self._written_bytes() <= PEER_OUTPUT_BYTES_MAX:
             return True
         return False

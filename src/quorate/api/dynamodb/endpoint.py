@@ -55,7 +55,7 @@ _UNSIGNED: Final = Signature("", "", "us-east-1", "", "")
 _THROTTLED: Final = error_reply(TableError("ThrottlingException", http.NO_ROOM))
 log = logging.getLogger("quorate.dynamodb")
 _NO_ROOM: Final = Failure("overloaded", http.NO_ROOM, [], http.NO_ROOM_RETRY_MS)
-_TOO_MUCH: Final = Failure("overloaded", "the request's items take too much memory; send fewer in each request")
+_TOO_MUCH: Final = Failure("overloaded", "the request's items need too much memory; send fewer in each request")
 
 
 class _Caller(NamedTuple):

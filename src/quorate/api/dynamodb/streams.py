@@ -94,7 +94,7 @@ async def _with_stream(call: Call, arn: str, read: Callable[[_Found], sessions.O
         except TableError:
             if epoch == node.bucket_epoch(bucket):
                 raise
-    raise Failed(Failure("unavailable", "the table was deleted or replaced during the request"))
+    raise Failed(Failure("unavailable", "the table was deleted or replaced during the request; try again"))
 
 
 async def _find(call: Call, arn: str, name: str, label: str) -> _Found:

@@ -30,8 +30,8 @@ async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False)
     if "Content-Encoding" in headers and not may_be_compressed:
         raise Problem(
             "unsupported-media-type",
-            f"Content-Encoding {headers['Content-Encoding'][:32]} is not kept with a value, so its readers would not "
-            "know of it; send the body as it is, or name the compressed form by its Content-Type",
+            f"Content-Encoding {headers['Content-Encoding'][:32]} is not supported, because it would not be stored "
+            "with the value. Send the body uncompressed, or describe the compressed form in its Content-Type",
             close=True,
         )
     length = request.content_length
@@ -71,7 +71,7 @@ async def read_document(call: Call, kind: type[Document], bytes_max: int = HTTP_
         document = call.document = msgspec.json.decode(body, type=kind)
         return document
     except (ValueError, RecursionError) as error:
-        raise Problem("bad-request", f"the document is not as expected: {error}") from None
+        raise Problem("bad-request", f"invalid JSON document: {error}") from None
 
 
 def _too_large(bytes_max: int, what: str) -> Problem:

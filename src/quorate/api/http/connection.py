@@ -52,9 +52,9 @@ log = logging.getLogger("quorate.http")
 def head_too_large() -> Problem:
     return Problem(
         "head-too-large",
-        f"a request line has at most {limits.HTTP_LINE_BYTES_MAX} bytes, a header field {limits.HTTP_FIELD_BYTES_MAX}, "
-        f"both together with all other fields {limits.HTTP_HEAD_BYTES_MAX}; "
-        f"a request has at most {limits.HTTP_FIELDS_MAX} fields",
+        f"the request's headers are too large. The limits are {limits.HTTP_LINE_BYTES_MAX} bytes for the request "
+        f"line, {limits.HTTP_FIELD_BYTES_MAX} for a header, {limits.HTTP_HEAD_BYTES_MAX} in total, and "
+        f"{limits.HTTP_FIELDS_MAX} headers",
         close=True,
     )
 
@@ -97,7 +97,13 @@ class HttpConnection(web.RequestHandler):
         self.address = f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else ""
         self.transport.set_write_buffer_limits(limits.HTTP_PIECE_BYTES // 2)
         if not self._server.admit(self):
-            self._end_with(Problem("overloaded", "this node's connection limit is reached", {"Retry-After": "1"}))
+            self._end_with(
+                Problem(
+                    "overloaded",
+                    "this node has reached its connection limit. Close unused connections, or use another node",
+                    {"Retry-After": "1"},
+                )
+            )
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self._server.forget(self)

@@ -50,13 +50,13 @@ class Guard:
     def check_host(self, host: str | None) -> None:
         """Raise a `Problem` unless `host`, the Host header, names this node."""
         if not host:
-            raise Problem("bad-request", "the header Host is missing; HTTP/1.1 needs it", close=True)
+            raise Problem("bad-request", "the Host header is missing, and HTTP/1.1 requires it", close=True)
         name = _name_of(host)
         if not self._is_known(name):
             way_out = "use its address, or add the name to http_hosts"
             if self._protected:
                 way_out = f"send the right password, {way_out}"
-            raise Problem("misdirected", f"this node is not known as '{name[:64]}'; {way_out}", close=True)
+            raise Problem("misdirected", f"unknown host name '{name[:64]}'; {way_out}", close=True)
 
     def _is_known(self, name: str) -> bool:
         if name in self._names:
@@ -73,7 +73,11 @@ class Guard:
             return
         scheme, separator, netloc = origin.lower().partition("://")
         if not separator or scheme not in ("http", "https") or netloc != host.lower():
-            raise Problem("foreign-origin", f"the page {origin[:64]} was not served by this node", close=True)
+            raise Problem(
+                "foreign-origin",
+                f"requests from another origin ({origin[:64]}) are not allowed. Open the dashboard on this node",
+                close=True,
+            )
 
 
 def _name_of(host: str) -> str:

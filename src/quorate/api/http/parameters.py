@@ -65,7 +65,9 @@ def unescape(text: str) -> bytes:
     if b"%" not in raw:
         return raw
     if _BAD_ESCAPE.search(raw):
-        raise CallerError("a % in a path or query begins an escape of two hexadecimal digits; write a bare one as %25")
+        raise CallerError(
+            "invalid percent-encoding: % must be followed by two hexadecimal digits. Write a literal % as %25"
+        )
     return unquote_to_bytes(raw)
 
 
@@ -85,7 +87,7 @@ def parse_query(query: str, known: Mapping[str, Parameter]) -> dict[str, Any]:
         parameter = known.get(name)
         if parameter is None:
             there_are = ", ".join(known) or "none"
-            raise CallerError(f"unknown parameter '{name[:32]}'; there are: {there_are}")
+            raise CallerError(f"unknown parameter '{name[:32]}'. Supported parameters: {there_are}")
         if name in values:
             raise CallerError(f"parameter '{name}' is given twice")
         values[name] = parameter.convert(unescape(raw_value.replace("+", " ")))
@@ -181,7 +183,7 @@ FROM = part_of_key("from", "Lower bound, inclusive, for the part of the key afte
 TO = part_of_key("to", "Upper bound, exclusive, for the part of the key after the prefix.", "2027")
 REVERSE = _flag("reverse", "`true`: the last key first.")
 CONFIGURED = _flag("configured", "`true`: only the buckets whose properties were set, without sizes.")
-FORCE = _flag("force", "`true`: go ahead even if the members out of reach could acknowledge writes, which may be lost.")
+FORCE = _flag("force", "`true`: go ahead even if unreachable members could acknowledge writes, which may be lost.")
 PARTIAL = _flag("partial", "`true`: if too few replicas answer, return what they have, marked as `incomplete`.")
 WITH_VALUES = _flag("values", "`true`: include the values.")
 LIMIT = _number("limit", "How many keys a page has at most; 100 by default.", 1, LIST_PAGE_KEYS_MAX)

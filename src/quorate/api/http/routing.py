@@ -96,6 +96,6 @@ class Router:
                 if method in methods:
                     return methods[method], match.groups()
                 allowed = ", ".join(sorted(methods))
-                detail = f"{method[:16]} is not for this resource; there are: {allowed}"
+                detail = f"this path does not support {method[:16]}. Allowed methods: {allowed}"
                 raise Problem("method-not-allowed", detail, {"Allow": allowed})
         raise Problem("not-found", "unknown path. /openapi.json lists all calls. Write a slash within a key as %2F")

@@ -115,7 +115,7 @@ def clauses(arguments: list[bytes], start: int, known: dict[bytes, int]) -> list
             raise CallerError(_unknown(arguments[at], known))
         end = at + 1 + known[name]
         if end > len(arguments):
-            raise CallerError(f"syntax error: option {name.decode()} lacks a value")
+            raise CallerError(f"syntax error: option {name.decode()} needs a value")
         found.append((name, arguments[at + 1 : end]))
         at = end
     return found
@@ -132,7 +132,7 @@ def counted_keys(arguments: list[bytes], at: int) -> list[bytes]:
     names = arguments[at + 1 : at + 1 + count]
     if len(names) < count:
         wording = "Number of keys can't be greater than number of args" if name == "sintercard" else "syntax error"
-        raise CallerError(f"{wording}: {count} keys were announced, and there are {len(names)} arguments")
+        raise CallerError(f"{wording}: numkeys is {count}, but only {len(names)} arguments follow")
     return names
 
 
@@ -144,7 +144,7 @@ def transact_clauses(arguments: list[bytes]) -> list[tuple[bytes, bytes, list[by
         verb = arguments[at].upper()
         end = at + _CLAUSE_LENGTHS.get(verb, len(arguments))
         if end > len(arguments):
-            raise CallerError("the clauses are: IF key context, PUT key value content-type ttl, DEL key")
+            raise CallerError("expected one of these clauses: IF key context, PUT key value content-type ttl, DEL key")
         found.append((verb, arguments[at + 1], arguments[at + 2 : end]))
         at = end
     return found
@@ -153,8 +153,10 @@ def transact_clauses(arguments: list[bytes]) -> list[tuple[bytes, bytes, list[by
 def _unknown(name: bytes, known: Mapping[bytes, object]) -> str:
     shown = name[:32].decode("latin-1")
     if not known:
-        return f"syntax error: unknown option '{shown}'; there are none"
-    return f"syntax error: unknown option '{shown}'; there are: {', '.join(option.decode() for option in known)}"
+        return f"syntax error: unknown option '{shown}'; this command has no options"
+    return (
+        f"syntax error: unknown option '{shown}'. Supported options: {', '.join(option.decode() for option in known)}"
+    )
 
 
 SCAN_OPTIONS: Final[dict[bytes, Convert]] = {

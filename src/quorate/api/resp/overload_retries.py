@@ -99,4 +99,4 @@ class _Retry:
         if self._connection.open:
             self._ask(self._request, self.on_result)
         else:
-            self._reply(Failure("overloaded", "its client has gone"))
+            self._reply(Failure("overloaded", "the client has disconnected"))

@@ -194,7 +194,7 @@ class RequestParser:
             return
         if self._arguments and self._arguments[0].upper() in _TAKE_TYPED_VALUES:
             self._refusal = None  # The value's size has not been checked yet.
-        self._refusal = self._refusal or NoRoom("there was no room for the command")
+        self._refusal = self._refusal or NoRoom("this node has no memory left for the command; try again")
         self._arguments = [b""] * len(self._arguments)
         self._command_bytes = 0
         size = self._bulk_bytes
@@ -280,7 +280,7 @@ class RequestParser:
                 self._wait(size + 2)
                 return None
             if data[end] != _CR or data[end + 1] != _LF:
-                raise ProtocolError("Protocol error: an argument is longer than it says")
+                raise ProtocolError("Protocol error: an argument is longer than its declared length")
             arguments.append(data[int(at) : int(end)])  # With `int`, mypyc slices without a slice object.
             at = end + 2
             size = _HEADER_NOT_READ
@@ -346,7 +346,7 @@ class RequestParser:
         if data[at] == _TLS_HANDSHAKE:
             raise ProtocolError("Protocol error: this port does not use TLS")
         if _CONTROL_CHARACTERS.search(data, at, stop if stop >= 0 else len(data)):
-            raise ProtocolError("Protocol error: an inline command has no control characters")
+            raise ProtocolError("Protocol error: an inline command must not contain control characters")
         if stop < 0:
             if len(data) - at >= INLINE_COMMAND_BYTES_MAX:
                 raise ProtocolError("Protocol error: too big inline request")

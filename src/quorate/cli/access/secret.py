@@ -49,7 +49,7 @@ def show_command(data: Path, as_json: bool) -> None:
     found = [*data.glob("cluster.json"), *sorted(data.glob("*/cluster.json"))]
     cluster = read_cluster_file(found[-1]) if found else None
     if cluster is None:
-        raise StartupError(f"{data} holds no node. Name the data directory of a node that is a member")
+        raise StartupError(f"{data} is not a node's data directory. Pass a member's directory in --data")
     show_document({"secret": cluster.secret}, as_json, lambda document: click.echo(document["secret"]))
 
 

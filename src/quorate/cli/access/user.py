@@ -86,7 +86,9 @@ def set_command(
     with cluster.link() as link:
         if name in link.document("KV.USERS"):
             if ask or password_file:
-                raise CallerError(f"user '{name}' exists. To change the password, run `quorate user password {name}`")
+                raise CallerError(
+                    f"user '{name}' already exists. To change the password, run `quorate user password {name}`"
+                )
             set_user(link, name, change)
             return
         _set_password(link, name, change, _new_password(name, password_file, ask), as_json)
@@ -124,7 +126,7 @@ def password_command(
             set_user(link, name, UserChange(drop_old=True))
             return
         if name not in link.document("KV.USERS"):
-            raise CallerError(f"there is no user '{name}'. `quorate user list` shows all")
+            raise CallerError(f"there is no user '{name}'. `quorate user list` lists the users")
         _set_password(link, name, UserChange(), _new_password(name, password_file, ask), as_json)
     click.echo(
         "The old password stays valid. When all clients use the new one, run "
@@ -172,7 +174,7 @@ def _new_password(name: str, file: Path | None, ask: bool) -> str:
         except (OSError, UnicodeDecodeError) as error:
             cause = reason(error) if isinstance(error, OSError) else "it is not UTF-8 text"
             # The file is not named, because the password itself may have been given here.
-            raise CallerError(f"cannot read the file of --password-file: {cause}") from None
+            raise CallerError(f"cannot read --password-file: {cause}") from None
     else:
         chosen = os.environ.get(NEW_PASSWORD, "")
         if not chosen:

@@ -40,8 +40,8 @@ def _password_of_default(context: click.Context, parameter: click.Parameter, pas
     if password and user != DEFAULT_USER and source is click.core.ParameterSource.ENVIRONMENT:
         # Refuse another user's password here, or it would become the password of `default`, who has every right.
         raise CallerError(
-            f"QUORATE_PASSWORD is the password of {user}, as QUORATE_USER says, and not the cluster's. "
-            "Unset QUORATE_USER, or both"
+            f"QUORATE_USER is set, so QUORATE_PASSWORD is the password of {user}, not of the cluster. Unset "
+            "QUORATE_USER, or both"
         )
     return password
 
@@ -121,7 +121,7 @@ class LocalPath(click.Path):
                 ctx,
             )
         if isinstance(value, str) and value.endswith("/") and not self.dir_okay:  # `Path` would drop the slash.
-            self.fail(f"{value!r} names a folder. Name a file", param, ctx)
+            self.fail(f"{value!r} is a folder. Name a file", param, ctx)
         return super().convert(value, param, ctx)
 
 

@@ -178,7 +178,9 @@ class Link:
             if not following:
                 return
             if following == cursor:
-                raise CallerError("the node repeats a page; it may run another version")
+                raise CallerError(
+                    "the node returned the same page twice. Check that it runs the same version as this command"
+                )
             cursor, limit = following, limit and max(0, limit - len(entries))
 
     def close(self) -> None:

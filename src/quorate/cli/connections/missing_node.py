@@ -27,8 +27,8 @@ def advice(address: str) -> str:
     state = _readiness(health_address)
     if state is None:
         return (
-            "Start the node, or name the client address of a running one with --node. If this one is running, its log"
-            " says what it waits for"
+            "Start the node, or name the client address of a running one with --node. If this one is running, its log "
+            "shows what it is waiting for"
         )
     if state:
         return f"The node at {health_address} is running, but reports: {state}"

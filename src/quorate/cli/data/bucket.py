@@ -46,8 +46,8 @@ class _BucketGroup(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in ("create", "add", "new"):
             ctx.fail(
-                "A bucket needs no creating: write to it with `quorate put BUCKET KEY VALUE`. To choose its properties "
-                "first, use `quorate bucket set BUCKET NAME=VALUE`."
+                "Buckets are created automatically: write to it with `quorate put BUCKET KEY VALUE`. To choose its "
+                "properties first, use `quorate bucket set BUCKET NAME=VALUE`."
             )
         return super().get_command(ctx, cmd_name)
 
@@ -162,7 +162,11 @@ def set_command(
                 _wait_for_every_member(link, ended["ring_version"])
     show_document(document, as_json, _print)
     if wanted is not None and not no_wait and not wanted.items() <= (_UNSHOWN | document).items():
-        click.echo("the change was taken back, by an operator or because a member did not answer", err=True)
+        click.echo(
+            "the change was aborted by an operator, or because a member did not answer. Check `quorate status`, and "
+            "try again",
+            err=True,
+        )
         return ERROR
     if "becomes" in document:
         return OK
@@ -175,7 +179,7 @@ def _parsed(arguments: tuple[str, ...], defaults: bool) -> tuple[str | None, tup
     bucket, properties = (None, arguments) if defaults else (arguments[0], arguments[1:])
     for text in properties:
         if "=" not in text:
-            raise click.UsageError(f"a property is written NAME=VALUE, such as r=2; got '{text}'")
+            raise click.UsageError(f"expected NAME=VALUE, such as r=2; got '{text}'")
     if not properties or (bucket and "=" in bucket and bucket.partition("=")[0] in _PROPERTIES):
         raise click.UsageError("name a bucket and what to change, such as: carts r=2")
     return bucket, tuple(f"ttl={in_seconds(text[4:])}" if text.startswith("ttl=") else text for text in properties)
@@ -191,7 +195,7 @@ def _wait_for_every_member(link: ClusterLink, version: int) -> None:
     names = lagging(link.until(lambda status: not lagging(status) or time.monotonic() > ends_at, "KV.STATUS", version))
     if names:
         text = f"the change is decided, but {', '.join(names)} has not confirmed it"
-        raise OutcomeUnknown(f"{text}. Run no MULTI there until `quorate status` shows no problem")
+        raise OutcomeUnknown(f"{text}. Do not use MULTI in it until `quorate status` shows no problem")
 
 
 def _confirm_dropping_siblings(link: ClusterLink, bucket: str | None, properties: tuple[str, ...]) -> None:
@@ -228,7 +232,7 @@ def changed(link: ClusterLink, command: list[bytes | str], patient: bool) -> dic
             others = link.question("KV.TRANSFERS")
             if others["plan"] is None:
                 raise
-            click.echo(f"{plan_text(others)}; waiting for its end", err=True)
+            click.echo(f"{plan_text(others)}; waiting for it to finish", err=True)
             watch_plan(link, others)
     raise CallerError(f"{PLANS_MAX} other changes came first; try again")
 
@@ -245,7 +249,7 @@ def _print(document: dict[str, Any]) -> None:
     click.echo("\n".join(property_texts(document)))
     if "becomes" in document:
         becomes = quorum_text(document["becomes"])
-        click.echo(f"becomes {becomes} when data has moved; `quorate transfers` shows its progress", err=True)
+        click.echo(f"becomes {becomes} once the data has moved; `quorate transfers` shows the progress", err=True)
 
 
 def property_texts(document: Mapping[str, Any]) -> list[str]:

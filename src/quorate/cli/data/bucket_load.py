@@ -181,7 +181,7 @@ class _Loader:
                     bar(rows.offset, f"{file.name}: verifying")
         if differing:
             first = next(iter(differing.values()))
-            raise CallerError(f"{len(differing)} rows could not be read back; the first is {first}. {UNCHANGED}")
+            raise CallerError(f"{len(differing)} rows could not be verified, beginning with {first}. {UNCHANGED}")
 
     async def _differing_lines(self, batch: list[Row]) -> set[int]:
         remaining, lines = iter(await self.blocks.unconfirmed(batch)), set[int]()

@@ -146,7 +146,7 @@ def _named(document: dict[str, Any], name: str) -> dict[str, Any]:
     for index in document["indexes"]:
         if index["name"] == name:
             return dict(index)
-    raise CallerError(f"the bucket has no index '{name}'")
+    raise CallerError(f"the bucket has no index '{name}'. `quorate index list` lists its indexes")
 
 
 def _print(document: dict[str, Any]) -> None:

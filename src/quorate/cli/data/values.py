@@ -126,7 +126,7 @@ def get_command(
         _print_json({"bucket": bucket, "key": key, "context": context, "siblings": siblings})
         words = operands(bucket, key, "MERGED")
         words = f"--context CONTEXT {words}" if words.startswith("-- ") else f"{words} --context CONTEXT"
-        click.echo(f"{len(rows)} concurrent values; settle them with: quorate put {words}", err=True)
+        click.echo(f"{len(rows)} concurrent values; resolve them with: quorate put {words}", err=True)
         return SIBLINGS
     if not rows:
         if as_json:
@@ -247,7 +247,7 @@ def _read(source: IO[bytes]) -> bytes:
     """Read a value from `source`, but not much more than the largest value that a node accepts."""
     body = source.read(COMMAND_BYTES_MAX + 1)
     if len(body) > COMMAND_BYTES_MAX:
-        raise CallerError(f"the value is larger than any node takes ({COMMAND_BYTES_MAX} bytes)")
+        raise CallerError(f"the value exceeds the largest size that a node can accept ({COMMAND_BYTES_MAX} bytes)")
     return body
 
 

@@ -129,7 +129,7 @@ def import_command(bucket: str, file: Path | ObjectStore | None, as_json: bool, 
         raise click.UsageError("--redis-key needs --redis-certificate")
     if bucket.lower().startswith(REDIS_SCHEMES):
         if file is not None or (key_field, layout, bucket_ttl) != (None, Layout(), None):
-            raise click.UsageError("an import from Redis takes no FILE, and no options that describe one")
+            raise click.UsageError("an import from Redis takes no FILE, and no options for files. Remove them")
         from quorate.cli.import_export.redis.migration import import_redis  # noqa: PLC0415 - it loads ssl
 
         return import_redis(bucket, tls, settings, as_json)

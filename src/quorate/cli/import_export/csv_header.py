@@ -50,7 +50,7 @@ def find_header(head: bytes, key_field: str, layout: Layout) -> Header:
     count = 1 if layout.header_line else TITLE_ROWS_MAX
     readings = [list(islice(_rows(lines, skipped, delimiter), count)) for delimiter in delimiters]
     if not readings[0]:
-        raise CallerError("the file has no header line that names the columns")
+        raise CallerError("the file has no header line with column names. Add one, or choose it with --header-line")
     first = readings[0][0]
     if key_field in first.columns and first.delimiter == "," and not skipped:
         return _finished(first, key_field, layout)
@@ -58,7 +58,7 @@ def find_header(head: bytes, key_field: str, layout: Layout) -> Header:
     if not found:
         names = max((rows[0].columns for rows in readings if rows), key=len)
         raise CallerError(
-            f"no column is named '{key_field}'; there are: {', '.join(names)[:500]}. Choose one with --key, or "
+            f"no column is named '{key_field}'. The columns are: {', '.join(names)[:500]}. Choose one with --key, or "
             "describe the file with --delimiter and --header-line"
         )
     found = [header for header in found if len(header.columns) > 1] or found[:1]
@@ -119,5 +119,5 @@ def _finished(header: Header, key_field: str, layout: Layout) -> Header:
 def _checked(header: Header) -> Header:
     names = sorted(name for name in header.columns if name)
     if repeated := sorted({name for name, following in pairwise(names) if name == following}):
-        raise CallerError(f"the header names a column twice: {', '.join(repeated)}")
+        raise CallerError(f"the header has duplicate column names: {', '.join(repeated)}. Rename them")
     return header

@@ -64,7 +64,7 @@ def write_items(path: Path, out: BinaryIO) -> None:
     summary, files = _manifests(folder)
     count = sum(_copy(_path_of(folder, one), one, out) for one in files)
     if summary.item_count not in (None, count):
-        raise CallerError(f"its files have {count} items, and {SUMMARY} counts {summary.item_count}. {_AGAIN}")
+        raise CallerError(f"its files have {count} items, but {SUMMARY} lists {summary.item_count}. {_AGAIN}")
 
 
 def _folder_of(path: Path) -> Path:
@@ -73,14 +73,14 @@ def _folder_of(path: Path) -> Path:
     for depth in range(_DEPTH_MAX + 1):
         found = sorted(one.parent for one in path.glob("*/" * depth + SUMMARY))
         if len(found) > 1:
-            raise CallerError(f"it has {len(found)} exports of DynamoDB. Name one, such as {found[-1]}")
+            raise CallerError(f"it contains {len(found)} DynamoDB exports. Name one, such as {found[-1]}")
         if found:
             return found[0]
     if path.resolve().name == "data" and (path.resolve().parent / SUMMARY).is_file():
         return path.resolve().parent
     raise CallerError(
-        f"it is a folder, and has no export of DynamoDB ({SUMMARY}). Name a file. To load a backup, use "
-        "`quorate restore`"
+        f"it is a folder, and contains no DynamoDB export ({SUMMARY}). Name a file. To load a backup, use `quorate "
+        "restore`"
     )
 
 
@@ -113,7 +113,7 @@ def _copy(path: Path, listed: _DataFile, out: BinaryIO) -> int:
     with _existing(path).open("rb") as file:
         digest = hashlib.file_digest(file, lambda: hashlib.md5(usedforsecurity=False)).digest()
         if listed.md5_checksum not in ("", b64encode(digest).decode()):
-            raise CallerError(f"{path} does not have the checksum in {FILES}. {_AGAIN}")
+            raise CallerError(f"{path} does not match its checksum in {FILES}. {_AGAIN}")
         file.seek(0)
         try:
             with gzip.open(file) as items:
@@ -126,7 +126,7 @@ def _copy(path: Path, listed: _DataFile, out: BinaryIO) -> int:
         out.write(b"\n")
         count += 1
     if listed.item_count not in (None, count):
-        raise CallerError(f"{path} has {count} items, and {FILES} counts {listed.item_count}. {_AGAIN}")
+        raise CallerError(f"{path} has {count} items, but {FILES} lists {listed.item_count}. {_AGAIN}")
     return count
 
 
@@ -153,7 +153,7 @@ def open_items(file: BinaryIO, key_field: str | None) -> Rows | None:
         return None
     if key_field is None:
         raise CallerError(
-            "this is an export of DynamoDB. To load a table, import it into the bucket dynamodb.NAME. To store plain "
+            "this is a DynamoDB export. To load a table, import it into the bucket dynamodb.NAME. To store plain "
             "JSON, name the attribute that contains the keys: --key FIELD"
         )
     return PlainRows(file, key_field)
@@ -163,7 +163,7 @@ def _item_on(line: bytes) -> Item:
     try:
         return checked_item(_decode(line).item)
     except (ValueError, RecursionError) as error:
-        raise CallerError(f"the row is no item of DynamoDB: {error}") from None
+        raise CallerError(f"the row is not a valid DynamoDB item: {error}") from None
 
 
 class PlainRows(LineRows):

@@ -98,7 +98,7 @@ def read_line(line: bytes) -> tuple[bytes, list[Value]]:
             raise CallerError("no key")
         values = [_value_of(each) for each in found.siblings or [found]]
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-        raise CallerError(f"not a line of an export: {error}") from None
+        raise CallerError(f"this line is not in the format of `quorate export`: {error}") from None
     check_key(key)
     return key, values
 

@@ -47,7 +47,9 @@ IN_DOUBT = (
 )
 _FIELDS_EXPIRED = "expired"
 """Stands for the context of a hash whose fields so far have all expired. Its next part begins the hash."""
-_AFTER_REJECTED = "an earlier part of this collection was rejected"
+_AFTER_REJECTED = (
+    "an earlier part of this collection was rejected. Fix that part, and import the whole collection again"
+)
 
 InBulk = Callable[[list[Row | Rejected]], Awaitable[list[Row | Rejected]]]
 """A function that stores some rows of a batch by a faster method, and returns the remaining rows."""

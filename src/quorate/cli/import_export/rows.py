@@ -249,7 +249,7 @@ class CsvRows(Rows):
 
     def _document(self, fields: list[str]) -> dict[str, str]:
         if len(fields) < self._width or any(fields[len(self._columns) :]):
-            raise CallerError(f"{len(fields)} fields, but the header names {len(self._columns)} columns")
+            raise CallerError(f"the row has {len(fields)} fields, but the header has {len(self._columns)} columns")
         for index in self.header.padded:
             fields[index] = fields[index].rstrip(" ")
         document: dict[str, str] = {}
@@ -307,7 +307,7 @@ class CsvRows(Rows):
             if not length:
                 self._first_line, self._after_first_line = body, (self.offset, self.line)
             length += len(body)
-            self._check_length(length, "; is a quote not closed?")
+            self._check_length(length, "; is a closing quote missing?")
             try:
                 yield body.decode("utf-8")
             except UnicodeDecodeError:
@@ -317,7 +317,7 @@ class CsvRows(Rows):
 def key_of(document: dict[str, Any], key_field: str) -> bytes:
     """Return the key in the field `key_field` of a row. Raises `CallerError` if it is missing or invalid."""
     if key_field not in document:
-        raise CallerError(f"no field '{key_field}'")
+        raise CallerError(f"the row has no field '{key_field}'. Check --key")
     named = document[key_field]
     if isinstance(named, bool) or not isinstance(named, str | int):
         raise CallerError(f"field '{key_field}' must be text or an integer to be a key")

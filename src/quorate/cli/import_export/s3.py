@@ -24,7 +24,7 @@ from quorate.server.directory.json_files import failing_as
 
 
 class PathOrS3(LocalPath):
-    refusal = "Of all URLs and remote paths, only s3://BUCKET/PREFIX is supported"
+    refusal = "the only supported kind of URL or remote path is s3://BUCKET/PREFIX"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if not (isinstance(value, str) and value.startswith(SCHEME)):

@@ -77,8 +77,8 @@ class TableTarget:
         export = open_export(path, file, key_field)
         if export is None or (self._table and not export.values_of(DESCRIPTION_KEY)):
             raise CallerError(
-                "`bucket load` would delete the table itself, unless it gets the table's export in one file. Add "
-                "other rows with `quorate import`"
+                "`bucket load` replaces the table's definition too, so it needs the table's export in one file. To "
+                "add rows, use `quorate import`"
             )
         self._exported_table(export)
         return export
@@ -87,8 +87,8 @@ class TableTarget:
         exported = self._exported_table(export)
         if exported and self._table and exported.key_schema != self._table.key_schema:
             raise CallerError(
-                f"the exported table has another key than table '{self._name}', whose items would become unreadable. "
-                "Import it under another name, or replace the table with `quorate bucket load`"
+                f"the exported table has a different key schema from table '{self._name}', whose items would become "
+                "unreadable. Import it under another name, or replace the table with `quorate bucket load`"
             )
 
     def _exported_table(self, export: ExportRows) -> Table | None:
@@ -183,7 +183,7 @@ class _JsonItems(LineRows):
         try:
             return self._items.of_json(_decode(text))
         except (ValueError, ArithmeticError, RecursionError) as error:
-            raise CallerError(f"the row is no item of this table: {error}") from None
+            raise CallerError(f"the row is not a valid item of this table: {error}") from None
 
 
 class _CsvItems(CsvRows):
@@ -193,7 +193,10 @@ class _CsvItems(CsvRows):
         columns = {name.casefold(): name for name in self.header.columns}
         for name in self._items.kinds:
             if name not in self.header.columns and name.casefold() in columns:
-                raise CallerError(f"the column '{columns[name.casefold()]}' is not the key '{name}'. Rename the column")
+                raise CallerError(
+                    f"the column '{columns[name.casefold()]}' differs in case from the table's key '{name}'. Rename "
+                    "the column"
+                )
         if missing := [name for name, _ in table.key_schema if name not in self.header.columns]:
             raise CallerError(f"no column is named '{missing[0]}', which is the table's sort key")
 
@@ -211,7 +214,7 @@ def renew_streams(buckets: Iterable[bytes], cluster: Cluster, staged: int = 0) -
         if bucket.startswith(BUCKET_PREFIX):
             with cluster.link(patience_ms=REQUEST_TIMEOUT_MAX_MS) as link:
                 if not any(_renewed(link, bucket, staged) for _ in range(_ATTEMPTS)):
-                    raise Unavailable("a table keeps changing, so it still has the stream that was loaded")
+                    raise Unavailable("the table keeps changing, so its loaded stream could not be replaced")
 
 
 def _renewed(link: Link, bucket: bytes, staged: int) -> bool:

@@ -19,7 +19,7 @@ _RING_COLUMNS = ("zone", "host", "number", "id")
 _FIELDS = {"ring": "confirmed", "clients": "client_address", "peers": "peer_address"}
 """The field that a column shows, unless it has the column's name."""
 _STAGES = {
-    0: "new members have to connect first, and everything is as before",
+    0: "waiting for the new members to connect; nothing has changed yet",
     1: "writes go to the old and new replicas, reads to the old",
     2: "writes go to the old and new replicas, reads to the new",
 }
@@ -58,7 +58,7 @@ def _print(document: dict[str, Any]) -> None:
         ]
         show_table(("node", *region, *_CANDIDATE_COLUMNS, "heard of"), rows, by_importance=True)
     if document["departed"]:
-        click.echo(f"{len(document['departed'])} members have left for good; --json tells their ids")
+        click.echo(f"{len(document['departed'])} members have left; --json lists their ids")
 
 
 def _cells(node: dict[str, Any], columns: tuple[str, ...]) -> list[object]:
@@ -91,7 +91,7 @@ def print_ring(ring: dict[str, Any]) -> None:
     after = transition["after"] if transition else ring
     show_line(f"cluster {ring['cluster_id']}, ring version {ring['version']}, {len(ring['owners'])} partitions")
     if transition:
-        show_line(f"plan {transition['plan']} is under way: {_STAGES.get(transition['stage'], 'an unknown stage')}")
+        show_line(f"plan {transition['plan']} is in progress: {_STAGES.get(transition['stage'], 'an unknown stage')}")
     members = ring["members"]
     region = regions.column(members)
     owned = [

@@ -299,4 +299,4 @@ def _print_hints(document: dict[str, Any]) -> None:
     show_table(("node", "for replica", "hints", "size", "of its limit"), rows)
     if document["hints"]:
         each = ", ".join(f"{replica} {count['hints']}" for replica, count in document["homes"].items())
-        click.echo(f"{document['hints']} hints wait for their replicas: {each}")
+        click.echo(f"{document['hints']} hints are waiting for their replicas: {each}")

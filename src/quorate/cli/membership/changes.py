@@ -173,7 +173,7 @@ def abort_command(cluster: Cluster, as_json: bool) -> None:
         click.echo(json.dumps(document, indent=1))
         return
     if document["plan"] is None and before["plan"] is not None:
-        click.echo(f"plan {before['plan']} was taken back")
+        click.echo(f"plan {before['plan']} was aborted")
     print_transfers(document)
 
 
@@ -192,8 +192,8 @@ def _change(change: dict[str, Any], cluster: Cluster, as_json: bool, yes: bool, 
             plan, begun = _begin(link, change, yes, as_json)
             if begun is not None:
                 return _look_on(link, change, plan, begun, as_json)
-            click.echo("the ring has changed meanwhile: planning again", err=True)
-    raise Unavailable(f"the ring changed {PLANS_MAX} times before the plan could be begun; try again")
+            click.echo("the cluster has changed in the meantime: planning again", err=True)
+    raise Unavailable(f"the cluster changed {PLANS_MAX} times before the plan could start; try again")
 
 
 def _removal(
@@ -215,7 +215,7 @@ def _removal(
 
 def _wait_for_others(link: ClusterLink) -> None:
     while (document := link.question("KV.TRANSFERS"))["plan"] is not None:
-        click.echo(f"{plan_text(document)}; waiting for its end", err=True)
+        click.echo(f"{plan_text(document)}; waiting for it to finish", err=True)
         watch_plan(link, document)
 
 
@@ -284,7 +284,7 @@ def _look_on(
     elif granted:
         click.echo(f"done: {summary_text(change, plan)} (ring version {ended['ring_version']})")
     if not granted:
-        text = "was taken back, by an operator or because a new member did not connect: nothing has changed"
+        text = "was aborted by an operator, or because a new member did not connect: nothing has changed"
         click.echo(f"plan {plan['id']} {text}", err=True)
         return ERROR
     return OK

@@ -90,7 +90,7 @@ def _staying(members: list[dict[str, Any]], lost: tuple[str, ...]) -> list[str]:
         found = called(known, name)
         if not found:
             names = ", ".join(member.name for member in known)
-            raise CallerError(f"no member is called '{name}'. Members: {names}")
+            raise CallerError(f"no member is named '{name}'. Members: {names}")
         gone += found
     staying = [member.name for member in known if member not in gone]
     if not staying:

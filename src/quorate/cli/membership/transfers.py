@@ -75,7 +75,8 @@ def watch_plan(link: ClusterLink, document: dict[str, Any]) -> dict[str, Any]:
             return link.until(ended, "KV.TRANSFERS", document["ring_version"])
     except KeyboardInterrupt:
         click.echo(
-            f"plan {plan} goes on without you: `quorate transfers --watch` shows it, `quorate abort` takes it back",
+            f"plan {plan} continues in the background: `quorate transfers --watch` shows it, and `quorate abort` "
+            "undoes it",
             err=True,
         )
         raise
@@ -138,7 +139,7 @@ def plan_text(document: dict[str, Any]) -> str:
     version = f"ring version {document['ring_version']}" + (", forced" if document.get("forced") else "")
     if document["plan"] is None:
         return f"no change in progress ({version})"
-    return f"plan {document['plan']} is under way: {change_text(document)} ({version})"
+    return f"plan {document['plan']} is in progress: {change_text(document)} ({version})"
 
 
 def stage_text(document: dict[str, Any]) -> str:

@@ -48,7 +48,7 @@ def converted_ring(value: RingValue, secret: bytes) -> RingValue:
         buckets = {name: _settings(properties, copies) for name, properties in old["buckets"].items()}
         converted = replace(value, body=_body(old["ring"], copies, buckets, secret))
     except (KeyError, TypeError, AttributeError) as error:
-        raise PeerError(f"a ring of data format 1 cannot be read: {error!r}") from error
+        raise PeerError(f"cannot read the ring of data format 1: {error!r}") from error
     return migrated_ring(converted)
 
 

@@ -189,7 +189,9 @@ class Catalog:
                 raise Failed(Failure("unavailable", result.message))
             if isinstance(result, Failure) or "becomes" in result.document:
                 await session.pause(_BUCKET_PAUSE_MS * session.database.random())
-        raise Failed(Failure("unavailable", "the bucket is still being converted; `quorate transfers` shows that"))
+        raise Failed(
+            Failure("unavailable", "the bucket is still being converted; `quorate transfers` shows the progress")
+        )
 
     def _is_prepared(self, bucket: bytes) -> bool:
         return self._may_hold_table(bucket) and (bucket == TOKEN_BUCKET or bucket in self.node.buckets())

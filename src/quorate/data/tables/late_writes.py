@@ -37,7 +37,9 @@ IN_DOUBT_MAX: Final = 10_000
 _SEARCHES_MAX: Final = 4
 """How often a shard is searched before the transaction. Each search covers the pages filled during the last one."""
 _CANNOT_TELL: Final = Failure(
-    "unknown", "an earlier attempt may be missing from the new stream, which a node of release 0.2.0 has written to"
+    "unknown",
+    "an earlier attempt may be missing from the new stream, which a node of an earlier release has written to; "
+    "read the item",
 )
 
 

@@ -28,7 +28,9 @@ ITEMS: Final = msgspec.json.Decoder(Item)
 TABLES: Final = msgspec.json.Decoder(Table)
 encode: Final = msgspec.json.Encoder().encode
 _DECODED_TOGETHER_BYTES: Final = 4 * LONG_JSON_BYTES
-_FOREIGN: Final = Failure("unavailable", "a key in the table's bucket was not written through DynamoDB's API")
+_FOREIGN: Final = Failure(
+    "unavailable", "a key in the table's bucket was not written through DynamoDB's API. Delete that key"
+)
 _SLICE_BYTES: Final = 64 * KIB
 _OBJECT_BYTES: Final = 184
 _ARRAY_BYTES: Final = 64

@@ -143,7 +143,9 @@ async def write_all(
         except Failed as error:
             _note_failure(session, catalog, writes, error)
             raise
-    raise Failed(Failure("overloaded", "not done: the request has waited too long for its items"))
+    raise Failed(
+        Failure("overloaded", "not done: the request waited too long behind other requests for its items; try again")
+    )
 
 
 def _note_failure(session: Session, catalog: Catalog, writes: Sequence[Write], error: Failed) -> None:

@@ -99,7 +99,7 @@ async def put(session: Session, request: PutRequest, members_before: int, is_ret
     may have changed those members since.
     """
     if not is_typed(request.content_type):
-        raise CallerError("a part needs the content type of a hash, list, set, sorted set or stream")
+        raise CallerError("KV.PUTPART needs the content type of a hash, list, set, sorted set or stream")
     key = (request.bucket, request.key)
     is_register = session.is_register(key)
     whole = await slices.stepped(session, as_typed_put(replace(request, context=None), session.now_ms(), is_register))

@@ -44,6 +44,8 @@ async def with_whole_before(session: Session, key: Key, result: PutResult) -> Pu
 
 async def with_whole_values(session: Session, bucket: bytes, page: KeysPage) -> KeysPage:
     if sum(map(size_in_pages, page.results)) > COLLECTION_READ_BYTES_MAX:
-        raise CallerError(f"these keys hold more than {COLLECTION_READ_BYTES_MAX} bytes; ask for fewer, or no values")
+        raise CallerError(
+            f"these keys hold more than {COLLECTION_READ_BYTES_MAX} bytes; request fewer keys, or leave out the values"
+        )
     pairs = zip(page.keys, page.results, strict=False)
     return replace(page, results=[await as_typed_value(session, (bucket, key), found) for key, found in pairs])

@@ -137,10 +137,14 @@ def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[
     `serialised` is true for a `conflicts=none` bucket, which lists and streams need.
     """
     if request.condition and request.operation:
-        raise CallerError("a typed value has no operation id: leave out the condition, or OP and repeated attempts")
+        raise CallerError(
+            "a put of a whole collection cannot have both a condition and an operation id. Leave out the condition, "
+            "or OP and retries"
+        )
     if request.condition != IF_UNCHANGED and request.context is not None and request.context.clock:
         raise CallerError(
-            "a typed value replaces all that the key holds: leave out the context, or change single members"
+            "a put of a whole collection always replaces the key, so it takes no context. Leave out the context, or "
+            "change single members"
         )
     kind = _KINDS[request.content_type]
     if kind in (LIST, STREAM) and not serialised:
@@ -150,7 +154,9 @@ def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[
     except (ValueError, RecursionError) as error:
         raise CallerError(f"the value is not valid {request.content_type}: {error}") from None
     if isinstance(document, list | dict) and len(document) > ELEMENTS_MAX:
-        raise CallerError(f"a collection has at most {ELEMENTS_MAX} members in one write; this one has more")
+        raise CallerError(
+            f"one write can store at most {ELEMENTS_MAX} members of a collection. Add the rest in further writes"
+        )
     elements = (yield from streams.elements_of(document)) if kind == STREAM else _elements(kind, document)
     changes = [Change(CLEAR, kind)]
     for member, value in elements:
@@ -187,7 +193,9 @@ def _elements(kind: bytes, document: Any) -> Iterator[tuple[bytes, ElementValue 
         for name, value in document.items():
             yield _bytes(name), score_of(_score(value)) if kind == SORTED_SET else _field(value)
     else:
-        raise CallerError("a set or list is a JSON array of text, and a hash or sorted set is a JSON object")
+        raise CallerError(
+            "a set or list must be a JSON array of strings, and a hash or sorted set must be a JSON object"
+        )
 
 
 def _field(value: Any) -> bytes | tuple[bytes, int]:
@@ -195,7 +203,7 @@ def _field(value: Any) -> bytes | tuple[bytes, int]:
     if not isinstance(value, dict) or value.keys() != {"value", _EXPIRES}:
         return _bytes(value)
     if type(value[_EXPIRES]) is not int or not 0 < value[_EXPIRES] <= fields.EXPIRY_MS_MAX:
-        raise CallerError(f"{_EXPIRES} is a Unix time in milliseconds")
+        raise CallerError(f"{_EXPIRES} must be a Unix time in milliseconds")
     return _bytes(value["value"]), value[_EXPIRES]
 
 
@@ -206,7 +214,7 @@ def _registers(document: Any) -> bytes:
     except (TypeError, KeyError, ValueError, zlib.error):
         registers = b""
     if len(registers) != REGISTERS or max(registers) > REGISTER_MAX:
-        raise CallerError('a HyperLogLog is {"registers": "…"}, exactly as it was read')
+        raise CallerError('a HyperLogLog must be {"registers": "…"}, exactly as it was read')
     return registers
 
 
@@ -214,7 +222,7 @@ def _bytes(value: object) -> bytes:
     if isinstance(value, int | float) and not isinstance(value, bool):
         return str(value).encode()
     if not isinstance(value, str):
-        raise CallerError(f"fields, members and their values are text or numbers, not {json.dumps(value)[:32]}")
+        raise CallerError(f"fields, members and their values must be strings or numbers; got {json.dumps(value)[:32]}")
     try:
         return value.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
@@ -227,5 +235,5 @@ def _score(value: object) -> float:
     except (ValueError, OverflowError):
         score = None
     if score is None or isnan(score):
-        raise CallerError(f"a score is a number, not {json.dumps(value)[:32]}")
+        raise CallerError(f"a score must be a number; got {json.dumps(value)[:32]}")
     return score

@@ -37,7 +37,7 @@ from quorate.values.requests import PutRequest
 T = TypeVar("T")
 
 WRONG_TYPE: Final = Failure("wrong type", "Operation against a key holding the wrong kind of value")
-TOO_LARGE: Final = f"the collections take more than {COMMAND_BYTES_MAX} bytes; name fewer"
+TOO_LARGE: Final = f"these collections hold more than {COMMAND_BYTES_MAX} bytes; use fewer keys"
 
 Member = tuple[bytes, ElementValue]
 """A member and its value."""
@@ -255,7 +255,7 @@ async def replace(session: Session, key: Key, kind: bytes, members: list[Member]
     if builder := built_trees.builder_for(session, count):
         changes = (await built_trees.of_members(session, builder, key, kind, members)).changes()
     elif count > ELEMENTS_MAX:
-        raise CallerError(f"one command writes at most {ELEMENTS_MAX} members, and the result has {count}")
+        raise CallerError(f"one command can write at most {ELEMENTS_MAX} members, but the result has {count}")
     else:
         changes = (*DELETE, *[Change(ASSIGN, kind + member, value) for member, value in members])
         _check_size(changes)
@@ -280,12 +280,15 @@ async def change(session: Session, key: Key, changes: Sequence[Change], expiry_m
 
 def _check_size(changes: Sequence[Change]) -> None:
     if len(changes) > CHANGES_MAX:
-        raise CallerError(f"one command changes at most {ELEMENTS_MAX} members, and these are {len(changes)}")
+        raise CallerError(
+            f"one command can change at most {ELEMENTS_MAX} members, but this one has {len(changes)}; split it"
+        )
     size = 0
     for one in changes:
         check_element_name(len(one.name) - 1)
         size += len(one.name) + (len(one.value) if isinstance(one.value, bytes) else 0)
     if size > ELEMENTS_BYTES_MAX:
         raise CallerError(
-            f"one command writes at most {ELEMENTS_BYTES_MAX} bytes of a collection, and these are {size}"
+            f"one command can write at most {ELEMENTS_BYTES_MAX} bytes of a collection, but this one has {size}; "
+            "split it"
         )

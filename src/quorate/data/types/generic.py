@@ -221,7 +221,7 @@ async def _rename(session: Session, source: Key, target: Key, overwrite: bool, c
     request = replace(_copied(session, source, first, target), condition=ALWAYS if overwrite else IF_ABSENT)
     if not (await session.put(request)).done:
         return False
-    session.progress = "some siblings were copied, and the old key still has all"
+    session.progress = "only some siblings were copied, and the source key still has all of them"
     for other in others:
         await session.put(_copied(session, source, other, target, EMPTY_CONTEXT))
     if session.workspace:

@@ -263,7 +263,7 @@ async def read_end(session: Session, key: Key, count: int, left: bool) -> tuple[
 
 def _check_count(count: int) -> None:
     if count > ELEMENTS_MAX:
-        raise CallerError(f"one command changes at most {ELEMENTS_MAX} elements, and this one would change more")
+        raise CallerError(f"one command can change at most {ELEMENTS_MAX} elements; use several smaller commands")
 
 
 def _size_of(found: Sequence[Element]) -> int:

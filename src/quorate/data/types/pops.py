@@ -29,7 +29,7 @@ Rescore = Callable[[T, bytes], T]
 """Updates a result with the score that its member had at removal, which may have changed since the read."""
 
 ATTEMPTS_MAX: Final = 100
-_MISSED: Final = Failure("overloaded", "other clients have taken the members that were chosen", [], 10)
+_MISSED: Final = Failure("overloaded", "other clients popped the chosen members first; try again", [], 10)
 
 
 async def take(

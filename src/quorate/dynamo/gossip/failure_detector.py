@@ -183,7 +183,7 @@ class FailureDetector:
         state = self._of(peer, now_ms)
         state.failures += 1.0
         if state.failures >= FAILURES_MIN and state.failures > SUSPICION_RATIO * (state.failures + state.successes):
-            reason = f"{state.failures:.0f} requests unanswered lately, against {state.successes:.0f} answered"
+            reason = f"{state.failures:.0f} recent requests were not answered, and {state.successes:.0f} were"
             self.suspect(peer, now_ms, reason)
 
     def suspect(self, peer: int, now_ms: float, reason: str) -> None:
@@ -300,9 +300,9 @@ class FailureDetector:
         opinion: State = "down" if not state.connected else "suspected" if state.suspected else "up"
         reason = state.reason
         if not reason and peer in self.slow:
-            reason = "answers take many times as long as those of other nodes: asked last in reads"
+            reason = "responds much more slowly than other nodes, so reads try it last"
         if not reason and peer in self.silent:
-            reason = "owes answers and says nothing: asked last in reads"
+            reason = "has stopped responding, so reads try it last"
         return PeerView(opinion, reason, state.latency_ms, state.failures, state.successes)
 
     def _of(self, peer: int, now_ms: float) -> _Peer:

@@ -154,8 +154,8 @@ def encode_state(state: MemberState) -> bytes:
     encoded = _encode(state)
     if len(encoded) > STATE_BYTES_MAX or decode_state(encoded) is None:
         raise CallerError(
-            f"what member {state.number} says about itself is too long to be spread: shorten its addresses to "
-            f"{MEMBER_TEXT_CHARACTERS_MAX} characters each"
+            f"the addresses of member {state.number} are too long for gossip: shorten each to "
+            f"{MEMBER_TEXT_CHARACTERS_MAX} characters"
         )
     return encoded
 

@@ -127,7 +127,7 @@ class Batch(IdBlock):
                 self._separate(request)
             self._pass_on(replace(message, id=request.number))
         elif type(message) is not (ReadBatchReply if self.read else WriteBatchReply):
-            raise PeerError(f"a {type(message).__name__} came where another reply belongs")
+            raise PeerError(f"a peer sent an unexpected reply of type {type(message).__name__}")
         elif self.is_awaited:
             self._on_batch_reply(message.status, message.apart)
 

@@ -32,9 +32,9 @@ from quorate.dynamo.store.records import Previous
 from quorate.dynamo.versions.record import Record, encode_record
 from quorate.net.messages import NO_PREVIOUS
 
-HELD_BACK: Final = "this node's copy is an old one and is compared with the others first; ask another node"
-JOINING: Final = "no replica of the key can be reached, and this node does not have the data yet; ask another node"
-LEFT: Final = "this node has left the cluster, and no replica can be reached from it; ask another node"
+HELD_BACK: Final = "this node's data may be outdated, and is being compared with the other replicas; use another node"
+JOINING: Final = "no replica of the key can be reached, and this node does not have the data yet; use another node"
+LEFT: Final = "this node has left the cluster, and cannot reach any replica; use another node"
 
 
 class Coordinator:
@@ -90,7 +90,7 @@ class Coordinator:
         """No replica can be reached, so read the hints that the fallbacks hold."""
         placement = get.placement
         if get.bucket.strict or not self.view.is_member:
-            why = "no replica of this key could be reached"
+            why = "no replica of this key can be reached. Check `quorate status`"
             get.reply(self.load.get_failed(self.peers.failure("unavailable", why, list(placement.read_replicas))))
             return
         # This node's own empty answer counts towards r. If it cannot hold hints for the key (say, it is in another
@@ -156,10 +156,10 @@ class Coordinator:
 
     def _cannot_serve(self, job: Job) -> Failure:
         """The failure for a forwarded request that this node cannot coordinate. A request is never forwarded twice."""
-        why = "it holds no replica of the key"
+        why = "it is not a replica of the key"
         if job.placement.coordinates:
             why = self.parts.read_only_mode.no_growth or HELD_BACK
-        return Failure("unavailable", f"the node that the request was handed to cannot serve it: {why}")
+        return Failure("unavailable", f"the request was forwarded to a node that cannot serve it: {why}")
 
     def _put_as_fallback(self, put: Put) -> None:
         refusal = self._refusal_as_fallback(put)
@@ -170,7 +170,10 @@ class Coordinator:
 
     def _refusal_as_fallback(self, put: Put) -> Failure | None:
         if self._is_read_only_for(put):
-            why = f"no other replica took the write, and this node is read-only: {self.parts.read_only_mode.no_growth}"
+            why = (
+                "no other replica accepted the write, and this node is read-only: "
+                f"{self.parts.read_only_mode.no_growth}"
+            )
             return Failure("unavailable", why)
         if not put.placement.may_act_as_fallback:
             return Failure("unavailable", JOINING if self.view.is_member else LEFT)
@@ -200,7 +203,7 @@ class Coordinator:
         plan = plan_put(self.peers, placement, strict)
         lacking = plan.lacks(bucket.needed(w, placement)) if placement.sides else w - plan.copies[0]
         if lacking > 0 or (strict and not placement.coordinates):
-            message = f"the write needs {w} nodes and {w - lacking} can be reached"
+            message = f"the write needs {w} nodes, but only {w - lacking} can be reached. Check `quorate status`"
             return self.load.put_failed(self.peers.failure("unavailable", message, plan.unusable))
         return plan
 
@@ -272,6 +275,6 @@ def refuse_growth(record: Record | None, body: bytes) -> None:
     """
     if record is None or len(body) > len(encode_record(record)):
         raise CallerError(
-            f"the concurrent values of this key would have {len(body)} bytes together, and {RECORD_BYTES_MAX} is the"
-            " limit; get the key, merge its values, and put the result with the context of that get"
+            f"this key's siblings would total {len(body)} bytes, and the limit is {RECORD_BYTES_MAX}. Get the key, "
+            "merge its values, and put the result with that get's context"
         )

@@ -218,10 +218,10 @@ class ForwardOperation:
             self.as_fallback(job)
             return
         if self.is_put and self.may_have_arrived:
-            why = f"the write was handed to {parts.peers.names([self.target])[0]}, which did not answer"
+            why = f"the write was forwarded to {parts.peers.names([self.target])[0]}, which did not answer"
             failure = parts.peers.failure("unknown", self.why_unknown or why, [])
         else:
-            why = "no replica of this key could be reached"
+            why = "no replica of this key can be reached. Check `quorate status`"
             failure = parts.peers.failure("unavailable", why, list(job.placement.read_replicas))
         self._finish(parts.load.put_failed(failure) if self.is_put else parts.load.get_failed(failure))
 
@@ -273,7 +273,7 @@ class ForwardTarget:
                 return
             bucket = parts.view.bucket(request.bucket)
             if not bucket.placements[partition_of(bucket, request.bucket, request.key)].coordinates:
-                parts.ports.transport.send(member, ForwardReply(message.id, Failure("stale", "the ring has moved on")))
+                parts.ports.transport.send(member, ForwardReply(message.id, Failure("stale", "the ring has changed")))
                 return
         if type(message) is not ForwardGet and not self._is_new(member, message.id):
             # Drop a duplicate write. If the original was refused, running the duplicate would apply a write that the

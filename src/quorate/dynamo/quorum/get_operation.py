@@ -35,7 +35,7 @@ _OK: Final = int(Status.OK)
 _ABSENT: Final = int(Status.ABSENT)
 _STALE_RING: Final = int(Status.STALE_RING)
 _NOT_READY: Final = int(Status.NOT_READY)
-NO_ROOM: Final = "requests of other clients take up all memory for large values on this node"
+NO_ROOM: Final = "other clients are using all of this node's memory for large values; retry later"
 
 
 class _Unreadable(Exception):
@@ -382,9 +382,9 @@ class GetOperation:
         pending = self.tally.awaited + self.tally.unasked if left_ms > 0 else self.tally.unasked
         blameless = answered + [one for one in pending if parts.peers.usable(one) and one not in self.tally.incomplete]
         missing = [member for member in replicas if member not in blameless]
-        message = f"{len(answered)} of {self.tally.needed} replicas answered the read"
+        message = f"only {len(answered)} of the {self.tally.needed} required replicas answered the read"
         if len(answered) >= self.tally.needed:
-            message = "the replicas hold different versions, and none could send its own in time"
+            message = "the replicas hold different versions, and none sent its version in time; try again"
         self._note_latency()
         failure = parts.peers.shortage(
             message, missing, self.tally.incomplete, len(replicas) - self.tally.needed_for_absence

@@ -318,7 +318,7 @@ class PutOperation:
             self._on_quorum(timed_out is not None)
         elif verdict == FAIL:
             copies = f"{self.tally.acknowledged} of {self.tally.needed}"
-            text = f"{copies} replicas acknowledged the write, so it may or may not last"
+            text = f"only {copies} replicas acknowledged the write, so it may or may not take effect"
             missing = [*self.tally.missing(), *(timed_out or ())]
             self._answer(self.parts.peers.failure("unknown", text, missing), missing)
         if not self.tally.awaited and not self.waits:

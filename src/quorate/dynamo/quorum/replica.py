@@ -73,7 +73,7 @@ class Replica:
         elif flags & FLAG_FSYNC and parts.storage.commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX:
             self._send(member, WriteReply(number, Status.OVERLOADED))
         elif not is_storage_key(key, self._partitions):
-            raise PeerError(f"a peer sent a record under {key!r}, which is no key")
+            raise PeerError(f"a peer sent a record with the invalid key {key!r}")
         else:
             try:
                 self._merge((member, number), key, message.body, flags, message.previous_digest, is_checked)
@@ -138,7 +138,7 @@ class Replica:
             self._send(member, WriteReply(message.id, _READ_ONLY))
             return
         if message.replica not in self._view.placement_of(message.key).all_replicas:
-            raise PeerError(f"a peer sent a hint for member {message.replica}, which does not keep its key")
+            raise PeerError(f"a peer sent a hint for member {message.replica}, which is not a replica of its key")
         try:
             self._keep_hint(member, message, age_ms, record_of_peer(message.body))
         except Overloaded:

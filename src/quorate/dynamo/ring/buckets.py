@@ -94,7 +94,9 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             if value < 1:
                 raise CallerError(f"{name} must be at least 1; got {value}")
             if value > self.n:
-                raise CallerError(f"{name}={value} is above n={self.n}: no request could ever succeed")
+                raise CallerError(
+                    f"{name}={value} is above n={self.n}, so no request could succeed. Lower it, or raise n"
+                )
         if not 0 <= self.ttl <= TTL_S_MAX:
             raise CallerError(f"{_TTL_RULE}; got '{self.ttl}'")
         if self.serialised:
@@ -164,7 +166,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
         for name in changes:
             if name not in self.__struct_fields__:
                 known = ", ".join(self.__struct_fields__)
-                raise CallerError(f"unknown bucket property '{name}'; there are: {known}")
+                raise CallerError(f"unknown bucket property '{name}'. Supported properties: {known}")
         values: dict[str, Any] = {name: _parsed(name, text) for name, text in changes.items()}
         return msgspec.structs.replace(self, **values)
 
@@ -255,7 +257,9 @@ class BucketTable(msgspec.Struct, frozen=True):
             try:
                 properties.validate()
             except CallerError as error:
-                raise CallerError(f"bucket '{name.decode(errors='replace')}' does not allow that: {error}") from None
+                raise CallerError(
+                    f"the change is invalid for bucket '{name.decode(errors='replace')}': {error}"
+                ) from None
         return table
 
     def with_quorums_of(self, other: BucketTable, several_regions: bool = False) -> BucketTable:

@@ -35,7 +35,7 @@ def claim(previous: Sequence[int] | None, members: Sequence[Member], partitions:
     check_members(members)
     check_partitions(partitions, len(members))
     if previous is not None and len(previous) != partitions:
-        raise CallerError(f"the ring has {len(previous)} partitions, for ever; it cannot get {partitions}")
+        raise CallerError(f"the cluster has {len(previous)} partitions, which cannot be changed to {partitions}")
     if previous is None:
         layout = Layout([UNOWNED] * partitions, members, n)
         layout.deal(range(partitions), quotas(members, partitions, {}))

@@ -29,7 +29,7 @@ class LocalRing:
     @property
     def why_not_serving(self) -> str:
         """The error for clients while `view.serves` is false."""
-        return "this node is not serving yet"
+        return "this node is not serving requests yet; try again, or use another node"
 
     def admits(self, member: int, message: Versioned, age_ms: float) -> bool | None:
         """Decide what to do with a request whose ring version differs from this node's.

@@ -32,7 +32,7 @@ def check_replicas(n: int) -> None:
 def check_members(members: Sequence[Member]) -> None:
     """Raise `CallerError` unless the members' numbers, ids and names are unique, and their weights are in range."""
     if not 1 <= len(members) <= MEMBERS_MAX:
-        raise CallerError(f"a cluster has from 1 to {MEMBERS_MAX} members; got {len(members)}")
+        raise CallerError(f"a cluster must have 1 to {MEMBERS_MAX} members; got {len(members)}")
     numbers: set[int] = set()
     ids: set[str] = set()
     names: set[str] = set()
@@ -46,11 +46,9 @@ def check_members(members: Sequence[Member]) -> None:
         if member.id in ids:
             raise CallerError(f"two members have the id {member.id}: was a data directory copied?")
         if member.name in names:
-            raise CallerError(f"two members are called '{member.name}'; give one of them another name")
+            raise CallerError(f"two members are named '{member.name}'; rename one of them")
         if not 1 <= member.weight <= MEMBER_WEIGHT_MAX:
-            raise CallerError(
-                f"a member's weight is from 1 to {MEMBER_WEIGHT_MAX}; '{member.name}' has {member.weight}"
-            )
+            raise CallerError(f"a weight must be from 1 to {MEMBER_WEIGHT_MAX}; '{member.name}' has {member.weight}")
         numbers.add(member.number)
         ids.add(member.id)
         names.add(member.name)

@@ -97,11 +97,11 @@ class HintStore:
         stored = pack_hint(stored_key, new.hint)
         if len(new.hint.body) > EXCHANGE_RECORD_BYTES_MAX:
             self._ports.count("hints_refused")
-            raise Overloaded("this node's hint for the key would be too large to be delivered", 1_000)
+            raise Overloaded("the hint for this key would be too large to deliver", 1_000)
         growth = len(stored_key) + len(stored) - old_bytes
         if growth > 0 and self.size_bytes + growth > self.bytes_max:
             self._ports.count("hints_refused")
-            raise Overloaded("this node's limit for hints is reached", 1_000)
+            raise Overloaded("this node has reached its limit for hints", 1_000)
         self._add(replica, 0 if old_bytes else 1, growth)
         self._ports.count("hints_kept")
         self._on_accepted(key, old, new)

@@ -45,8 +45,8 @@ def limit_siblings(old: Record | None, new: Record) -> None:
     count = len(new.siblings)
     if count > SIBLINGS_MAX and (old is None or count > len(old.siblings)):
         raise CallerError(
-            f"this key already has {count - 1} siblings; put with the context of a get, or without a context, to "
-            "replace them"
+            f"this key already has {count - 1} siblings, which is the limit. To replace them, put with the context of "
+            "a get, or without a context"
         )
 
 

@@ -111,8 +111,8 @@ def first_epoch(wall_ms: int, random_bits: int) -> int:
     since_2020_ms = wall_ms - _UNIX_MS_2020
     if not 0 <= since_2020_ms < _BIRTH_MS_MAX:
         raise StartupError(
-            f"a new store needs a clock that is roughly right, and this one says {wall_ms} ms since 1970, which is"
-            " not between 2020 and 2085: set the clock and start again"
+            f"the clock shows {wall_ms} ms since 1970, but a new store needs a date between 2020 and 2085. Set the "
+            "clock, and start again"
         )
     return since_2020_ms << BIRTH_RANDOM_BITS | random_bits & (1 << BIRTH_RANDOM_BITS) - 1
 

@@ -159,6 +159,6 @@ def by_time(sibling: Sibling) -> tuple[int, Actor, int]:
 
 
 FOREIGN_CONTEXT: Final = (
-    "this context belongs to another key: pass the context that a get or put of this key gave, or none to replace what "
-    "is there"
+    "this context belongs to another key. Pass a context from a get or put of this key, or none to replace all its "
+    "values"
 )

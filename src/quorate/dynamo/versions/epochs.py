@@ -86,7 +86,7 @@ class Epochs:
             if not self._reserving:
                 self._reserve()
             if self._counter.needs_reservation(1):
-                raise Overloaded("the node waits for its disk to reserve epochs; ask again shortly")
+                raise Overloaded("this node is waiting for its disk before it can assign versions; try again shortly")
         return self._counter.mint()
 
     def vouch(self) -> None:

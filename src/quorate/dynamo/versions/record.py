@@ -104,11 +104,11 @@ def finish_decoding(record: Record) -> None:
         actor: int = sibling.actor
         has_aliases = has_aliases or actor < ALIAS_END
         if actor <= last or clock.get(sibling.actor, 0) < cast(int, sibling.counter):
-            raise msgspec.DecodeError("no record: its siblings do not fit its clock")
+            raise msgspec.DecodeError("invalid record: its siblings do not match its clock")
         last = actor
     elements = record.elements
     if elements and not elements_in_order(elements, clock):
-        raise msgspec.DecodeError("no record: its elements do not fit its clock")
+        raise msgspec.DecodeError("invalid record: its elements do not match its clock")
     if has_aliases:
         restore_actors(record)
 

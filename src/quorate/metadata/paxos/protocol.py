@@ -202,20 +202,20 @@ def majority(voters: Sequence[int]) -> int:
 def value_fault(value: RingValue) -> str:
     """Return the reason why a ring from a peer is invalid, or "" if it is valid."""
     if len(value.body) > RING_BYTES_MAX:
-        return f"the ring has {len(value.body)} bytes, more than the {RING_BYTES_MAX} that one may have"
+        return f"the ring has {len(value.body)} bytes, and the limit is {RING_BYTES_MAX}"
     if not 1 <= len(value.voters) <= MEMBERS_MAX:
-        return f"the ring has {len(value.voters)} voters; it takes 1 to {MEMBERS_MAX}"
+        return f"the ring has {len(value.voters)} voters, but must have 1 to {MEMBERS_MAX}"
     if list(value.voters) != sorted(set(value.voters)) or value.voters[0] < 1:
         return f"the ring's voters are not distinct ascending member numbers: {value.voters}"
     if value.version < 1 or value.forced < 0:
-        return f"the ring's position is {value.position}, which no ring has"
+        return f"the ring has the invalid position {value.position}"
     return ""
 
 
 def succession_fault(base: RingValue, value: RingValue) -> str:
     """Return the reason why `value` cannot be the successor of `base`, or "" if it can."""
     if value.cluster_id != base.cluster_id:
-        return f"the ring is of the cluster {value.cluster_id}, and this one is {base.cluster_id}"
+        return f"the ring belongs to cluster {value.cluster_id}, not to {base.cluster_id}"
     if value.position != (base.forced, base.version + 1):
         return f"a ring at {value.position} (forced, version) does not follow the one at {base.position}"
     return value_fault(value)

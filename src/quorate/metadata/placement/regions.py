@@ -91,7 +91,7 @@ def nodes_of_largest(members: Sequence[Member]) -> int:
 def check_regions(members: Sequence[Member]) -> None:
     count = len(members_by_region(members))
     if count > REGIONS_MAX:
-        raise CallerError(f"a cluster has at most {REGIONS_MAX} regions; this would be {count}")
+        raise CallerError(f"a cluster can have at most {REGIONS_MAX} regions, but this change would make {count}")
 
 
 def bits_of(properties: BucketProperties, regions: Sequence[str]) -> int:

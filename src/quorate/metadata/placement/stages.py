@@ -26,7 +26,7 @@ LONG_AGO_MS = 1
 
 def check_steady(ring: StagedRing) -> None:
     if ring.transition is not None:
-        raise CallerError(f"plan {ring.transition.plan} is under way: wait until it has finished, or abort it first")
+        raise CallerError(f"plan {ring.transition.plan} is in progress: wait for it to finish, or run `quorate abort`")
 
 
 def begin(ring: StagedRing, plan: str, after: Side, stopped: Sequence[int]) -> StagedRing:
@@ -81,11 +81,11 @@ def abort(ring: StagedRing) -> StagedRing:
     """
     transition = ring.transition
     if transition is None:
-        raise CallerError("no plan is under way: there is nothing to abort")
+        raise CallerError("no plan is in progress, so there is nothing to abort")
     if not transition.reads_before:
         raise CallerError(
-            f"plan {transition.plan} can only go forward: the new replicas are being read already."
-            " Let it finish, then make the opposite plan"
+            f"plan {transition.plan} can no longer be aborted, because reads have moved to the new replicas. Let it "
+            "finish, and then make the opposite change"
         )
     return steady_ring(ring, transition.before, transition.joining, LONG_AGO_MS)
 
@@ -138,13 +138,13 @@ def move_member(ring: StagedRing, member: Member) -> StagedRing:
     for field in ("id", "host", "zone", "region", "weight"):
         if getattr(known, field) != getattr(member, field):
             raise CallerError(
-                f"the {field} of '{known.name}' is {getattr(known, field)}; with another one it would be given other"
-                " partitions, which takes a plan"
+                f"the {field} of '{known.name}' is {getattr(known, field)}. Changing it moves partitions, so it needs "
+                "a plan"
             )
     if any(one.name == member.name for one in ring.members if one is not known):
-        raise CallerError(f"another member is called '{member.name}'; choose a name that is free")
+        raise CallerError(f"another member is named '{member.name}'; choose another name")
     if known == member:
-        raise CallerError(f"'{known.name}' has this name and these addresses already")
+        raise CallerError(f"'{known.name}' already has this name and these addresses")
     changed = replace(ring, version=ring.version + 1, members=_moved(ring.members, member))
     transition = ring.transition
     if transition is None:

@@ -82,7 +82,7 @@ class Waiting(msgspec.Struct, frozen=True):
         """Return a sentence for the operator. `names` maps member numbers to names."""
         who = ", ".join(names.get(number, f"member {number}") for number in self.members)
         if self.what == "connection":
-            return f"{who} must connect first; until then reads and writes go on as before"
+            return f"{who} must connect first; until then, reads and writes use the old replicas"
         if self.what == "handover":
             return f"{who} must hand their last conflicts=none writes to the new replicas"
         if self.what == "remedy":
@@ -90,7 +90,7 @@ class Waiting(msgspec.Struct, frozen=True):
         waiting = "1 partition waits" if self.partitions == 1 else f"{self.partitions} partitions wait"
         several = self.missing > 1
         if self.what == "bootstrap":
-            return f"{waiting} until {who} {'hold' if several else 'holds'} all that the replicas before hold"
+            return f"{waiting} until {who} {('hold' if several else 'holds')} all data of the old replicas"
         any_of = "" if self.missing == len(self.members) else f"{self.missing} of "
         return f"{waiting} until {any_of}{who} {'confirm' if several else 'confirms'} the ring"
 

@@ -98,8 +98,8 @@ def plan_leave(ring: StagedRing, numbers: Sequence[int], quorums: Sequence[Quoru
     staying = [member for member in ring.members if member not in leavers]
     if not staying:
         if len(leavers) > 1:
-            raise CallerError("these are all members that there are; a cluster cannot be left empty")
-        raise CallerError(f"'{leavers[0].name}' is the only member; a cluster cannot be left empty")
+            raise CallerError("cannot remove all members: a cluster needs at least one")
+        raise CallerError(f"cannot remove '{leavers[0].name}', because it is the only member")
     return _plan(ring, "leave", staying, quorums, list(numbers) if stopped else [])
 
 
@@ -148,9 +148,9 @@ def plan_relocate(ring: StagedRing, numbers: Sequence[int], host: str, zone: str
         for member in ring.members
     ]
     if members == ring.members:
-        raise CallerError("the ring has this host and this zone already")
+        raise CallerError("the node already has this host and zone")
     if max(len(host), len(zone)) > MEMBER_TEXT_CHARACTERS_MAX or not (host + zone).isprintable():
-        raise CallerError(f"a host and a zone have at most {MEMBER_TEXT_CHARACTERS_MAX} printable characters")
+        raise CallerError(f"a host or zone must have at most {MEMBER_TEXT_CHARACTERS_MAX} printable characters")
     return _plan(ring, "relocate", members, quorums, [])
 
 
@@ -159,13 +159,15 @@ def plan_rename(ring: StagedRing, region: str, name: str, quorums: Sequence[Quor
     check_steady(ring)
     known = members_by_region(ring.members)
     if region not in known and not region:
-        raise CallerError(f"all nodes have a region already, and keep it: {', '.join(known)}")
+        raise CallerError(f"all nodes already have a region, which cannot be changed: {', '.join(known)}")
     if region not in known:
-        raise CallerError(f"no region is called '{region}'; there are: {', '.join(filter(None, known)) or 'none'}")
+        raise CallerError(f"no region is named '{region}'. Regions: {', '.join(filter(None, known)) or 'none'}")
     if not name or len(name) > MEMBER_TEXT_CHARACTERS_MAX or not name.isprintable() or "," in name:
-        raise CallerError(f"a region's name has 1 to {MEMBER_TEXT_CHARACTERS_MAX} printable characters, and no comma")
+        raise CallerError(
+            f"a region name must have 1 to {MEMBER_TEXT_CHARACTERS_MAX} printable characters, and no comma"
+        )
     if name in known:
-        raise CallerError(f"a region is called '{name}' already")
+        raise CallerError(f"a region named '{name}' already exists. Choose another name")
     members = [replace(one, region=name) if one.region == region else one for one in ring.members]
     return _plan(ring, "relocate", members, quorums, [])
 
@@ -206,7 +208,8 @@ def start(ring: StagedRing, plan: Plan, staged: bool = False) -> StagedRing:
     check_steady(ring)
     if ring.version != plan.version:
         raise CallerError(
-            f"plan {plan.id} was made for ring version {plan.version}, and it is {ring.version} now: plan again"
+            f"plan {plan.id} was made for ring version {plan.version}, but the version is now {ring.version}. Make a "
+            "new plan"
         )
     joint = begin(ring, plan.id, plan.after, plan.stopped)
     # A plan that changes no replica, for any possible n, needs no transition: return its final ring at once.
@@ -292,20 +295,20 @@ def _check_newcomer(ring: StagedRing, newcomer: Member) -> None:
     """Raise `CallerError` if `newcomer` is or was a member, reuses a number or name, or lacks a required region."""
     if any(gone.id == newcomer.id for gone in ring.departed):
         raise CallerError(
-            f"'{newcomer.name}' ({newcomer.id}) was removed from this cluster and cannot come back:"
-            " give it an empty data directory, and it will join as a new member"
+            f"'{newcomer.name}' ({newcomer.id}) was removed from this cluster and cannot rejoin. Start it with an "
+            "empty data directory to join as a new member"
         )
     if any(member.id == newcomer.id for member in ring.members):
-        raise CallerError(f"'{newcomer.name}' ({newcomer.id}) is a member already")
+        raise CallerError(f"'{newcomer.name}' ({newcomer.id}) is already a member")
     if newcomer.number <= ring.last_number:
         raise CallerError(f"numbers are never used twice: the next free one is {ring.last_number + 1}")
     if any(member.name == newcomer.name for member in ring.members):
-        raise CallerError(f"a member called '{newcomer.name}' exists; give the new one another name")
+        raise CallerError(f"a member named '{newcomer.name}' already exists; start the new node with another --name")
     if not newcomer.region and all(member.region for member in ring.members):
         known = ", ".join(members_by_region(ring.members))
         raise CallerError(
-            f"'{newcomer.name}' was started without a region, and all members have one. Start it again with --region"
-            f" (there are: {known})"
+            f"'{newcomer.name}' was started without a region, and all members have one. Start it again with --region "
+            f"(regions: {known})"
         )
 
 
@@ -367,5 +370,5 @@ def _warnings(
         if orphaned:
             names = ", ".join(joint.member(number).name for number in stopped)
             n = counts_of(scheme)[0]
-            found.append(f"in buckets with n={n}, all that is in {orphaned} partitions is lost with {names}")
+            found.append(f"in buckets with n={n}, all data of {orphaned} partitions is lost with {names}")
     return found

@@ -111,13 +111,13 @@ def _risk(name: bytes, quorum: Quorum, changes: bool, crowd: int, hosts: int, co
     n, w = quorum.n, quorum.w
     if changes:
         text = "copies are still being made"
-        return Risk(bucket, text, "Wait until that has ended: `quorate transfers --watch`.")
+        return Risk(bucket, text, "Wait for them: `quorate transfers --watch`.")
     if n == 1 and copies > 1:
         return Risk(bucket, "n=1 keeps a single copy", f"Run `quorate bucket set {which} n=default`.")
     if hosts == 1:
         return Risk(bucket, "a single copy" if n == 1 else "all copies are on one host", ADD_HOST)
     if w == 1:
-        text = "with w=1 an acknowledged write is on one host until it has spread"
+        text = "with w=1, an acknowledged write is briefly on only one host"
         return Risk(bucket, text, f"Run `quorate bucket set {which} w={majority(n)}`.")
     return Risk(bucket, f"{crowd} of {n} copies share a host, and w={w}", ADD_HOST)
 

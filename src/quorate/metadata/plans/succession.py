@@ -136,7 +136,7 @@ def switch_ended(present: ClusterMetadata, bucket: bytes, since: int, buckets: B
     ended already.
     """
     if present.switching.get(bucket) != since:
-        raise CallerError("conflicts was changed at the same time; repeat the command")
+        raise CallerError("another client changed conflicts at the same time; repeat the command")
     others = {name: version for name, version in present.switching.items() if name != bucket}
     return replace(with_buckets(present, buckets or present.buckets), used_switching=others or msgspec.UNSET)
 
@@ -164,7 +164,9 @@ def check_beside_conversion(present: ClusterMetadata, buckets: BucketTable) -> N
 
 
 def _under_way(plan: str, more: str = "") -> CallerError:
-    return CallerError(f"{more}{UNDER_WAY} {plan} is under way: wait until `quorate transfers` shows none, or abort it")
+    return CallerError(
+        f"{more}{UNDER_WAY} {plan} is in progress: wait until `quorate transfers` shows none, or abort it"
+    )
 
 
 def _planned(present: ClusterMetadata, buckets: BucketTable, former: BucketTable) -> ClusterMetadata:
@@ -224,7 +226,9 @@ def check_succession(before: ClusterMetadata, after: ClusterMetadata) -> None:
     else:
         changes = _differ(before, replace(after, ring=before.ring))
     if changes:
-        raise CallerError("n, r and w of buckets only change by a plan, and another one is under way or has ended")
+        raise CallerError(
+            "n, r and w could not be changed, because another plan has started or ended in the meantime; try again"
+        )
 
 
 def _differ(one: ClusterMetadata, other: ClusterMetadata) -> bool:

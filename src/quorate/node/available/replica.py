@@ -180,7 +180,7 @@ class ExtendedReplica(Replica):
         reached = sum([self._node.peers.usable(one) for one in self._view.placement_of(message.key).read_replicas])
         is_needed = reached < self._view.bucket_of(message.key).w
         if paged_bytes(record) > (self._storage.hints.bytes_max if is_needed else ELEMENTS_BYTES_MAX):
-            raise Overloaded("the collection is too large for a hint at a fallback", 1_000)
+            raise Overloaded("the collection is too large to store on a fallback node", 1_000)
         self._storage.pages.defer(member, message, age_ms, missing)
         return True
 

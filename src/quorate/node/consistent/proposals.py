@@ -25,7 +25,9 @@ from quorate.values.transactions.protocol import needs_commit_records
 from quorate.values.transactions.traces import trace_left_by
 from quorate.values.versions.contexts import context_of
 
-_CONVERTING: Final = Failure("unavailable", "transactions on several keys must wait until conflicts has been changed")
+_CONVERTING: Final = Failure(
+    "unavailable", "transactions on several keys are unavailable while the bucket's conflicts setting is changing"
+)
 TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use several keys"
 
 

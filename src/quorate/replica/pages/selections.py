@@ -25,7 +25,7 @@ from quorate.values.pages.page_set import PageSet, Selected, page_key
 from quorate.values.pages.selections import LongSelection, selecting
 
 _KEPT_PER_KEY: Final = 4
-_BUSY: Final = Failure("overloaded", "too many requests wait for a pass over a large collection", [], 100)
+_BUSY: Final = Failure("overloaded", "too many requests are waiting to scan a large collection", [], 100)
 _BROKEN: Final = Failure("unavailable", "an internal error has ended the request; the log has more")
 
 _Reply = Callable[[Failure | None], None]

@@ -101,7 +101,10 @@ class TailStore:
             tail.set_applied(min(last, tail.last.step))
             tail.stable = tail.applied
         if self.damaged:
-            log.error("the log of a replica group is damaged: this node does not vote until it has learned again")
+            log.error(
+                "the log of a replica group is damaged: this node does not vote until it has recovered the log from "
+                "the other replicas"
+            )
 
     def of(self, voters: tuple[int, ...]) -> Tail:
         tail = self.tails.get(voters)

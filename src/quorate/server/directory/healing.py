@@ -109,7 +109,7 @@ class StoreHealing:
             raise StartupError(
                 f"the log in {self._path} was damaged, and acknowledged writes are lost. Keys without another replica "
                 f"may have older values, and deleted ones may be back. To accept that, delete {note} and start again. "
-                "Then `quorate restore --merge` brings back what a backup has"
+                "Then restore a backup with `quorate restore --merge`"
             )
         note.unlink(missing_ok=True)
 
@@ -151,7 +151,7 @@ class StoreHealing:
             if name in tables and name not in engine.tables():
                 continue  # A compaction has replaced this file since it was listed.
             if name not in tables or not await in_thread(put_back, database / name):
-                return f"{name} is missing or cut off"
+                return f"{name} is missing or truncated"
             log.error("%s was deleted, and has been written again from the open file", database / name)
         return engine.damage
 

@@ -99,7 +99,9 @@ def _context(path: Path, key: Path, authority: Path | None) -> ssl.SSLContext:
         context.load_cert_chain(path, key, password="")
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
-            raise StartupError(f"the key in {key} does not belong to the certificate in {path}") from None
+            raise StartupError(
+                f"the key in {key} does not match the certificate in {path}. Check tls_key and tls_certificate"
+            ) from None
         raise StartupError(
             f"cannot use {path} with the key in {key}. Both must be in PEM format, and the key must not be encrypted "
             f"({error.reason or error})"

@@ -105,9 +105,9 @@ def _words(error: OSError, port: int) -> str:
         command = command_that_shows_listener(port)
         return f"port {port} is in use; stop what uses it (`{command}` names it), or use another port"
     if error.errno == errno.EADDRNOTAVAIL:
-        return "this machine has no such address"
+        return "this machine does not have that address"
     if error.errno in (errno.EACCES, errno.EPERM):
-        return f"port {port} needs privileges that this user has not; use one above 1023"
+        return f"this user may not listen on port {port}; use a port above 1023"
     return (error.strerror or str(error)).lower()
 
 
@@ -159,7 +159,11 @@ async def drain(server: RespServer | HttpServer) -> None:
     if isinstance(server, RespServer):
         await _finish_pops(server, DRAIN_MS)
         if count := server.pops_in_flight:
-            log.error("stopping with %d pops or transactions in doubt; what they have taken may be lost", count)
+            log.error(
+                "stopping with %d pops or transactions whose outcome is unknown; the data that they removed may be "
+                "lost",
+                count,
+            )
 
 
 async def _finish_pops(server: RespServer, most_ms: int) -> None:

@@ -74,13 +74,14 @@ def own_entry(configuration: NodeConfiguration) -> str:
     if configuration.peer_advertise:
         if configuration.peer_advertise not in entries:
             raise StartupError(
-                f"--peers does not have this node's --peer-advertise address {configuration.peer_advertise}: {listed}"
+                f"--peers does not include this node's --peer-advertise address {configuration.peer_advertise}: "
+                f"{listed}"
             )
         return configuration.peer_advertise
     found = [entry for entry in entries if _is_here(entry, configuration.peer_listen)]
     if len(found) > 1:
         raise StartupError(
-            f"several entries of --peers are this machine: {', '.join(found)}. Say which one this node is, with "
+            f"several entries of --peers are this machine: {', '.join(found)}. Choose this node's entry with "
             "--peer-listen or --peer-advertise"
         )
     if not found:

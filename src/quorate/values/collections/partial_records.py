@@ -72,7 +72,9 @@ def refuse_oversized_pages(pages: PageSet, known: int) -> None:
     count = len(pages.made) - known
     for made in islice(reversed(pages.made.values()), count) if known else pages.made.values():
         if len(made.encoded) > PAGE_BYTES_MAX:
-            raise CallerError(f"these members would make a page of more than {PAGE_BYTES_MAX} bytes; use other names")
+            raise CallerError(
+                f"these members would need a storage page of more than {PAGE_BYTES_MAX} bytes; use other names"
+            )
 
 
 class PartialRecord:

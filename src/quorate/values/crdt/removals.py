@@ -34,7 +34,7 @@ from quorate.values.elements.elements import EXPIRY
 from quorate.values.requests import PutRequest
 
 NEEDS_REPLICA: Final = (
-    "too few replicas of this key can be reached, and a removal or a TTL needs them to find the older values"
+    "too few of this key's replicas can be reached to remove values or change a TTL. Check `quorate status`"
 )
 
 

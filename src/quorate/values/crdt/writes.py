@@ -454,7 +454,7 @@ class ElementWrite:
         if change.name == read.COUNTER:
             dots += [one.dot for one in self._siblings]
         if not dots or not all(covers(read_clock, *dot) for dot in dots):
-            raise WrongType("the value has changed since it was read")
+            raise WrongType("the value has changed since it was read; read it again")
 
     def _add(self, name: bytes, elements: list[Element], amount: ElementValue) -> Outcome:
         """Add `amount` to this actor's counter shard of the element."""
@@ -724,8 +724,8 @@ class ElementWrite:
         self._room = (count_max - count, bytes_max - size_bytes)
         if min(self._room) < 0:
             raise CallerError(
-                f"a collection holds at most {count_max} members or {bytes_max} bytes, and this one would have "
-                f"{count} and {size_bytes}; use several keys"
+                f"a collection can hold at most {count_max} members or {bytes_max} bytes, but this one would have "
+                f"{count} members and {size_bytes} bytes; use several keys"
             )
 
     def result(self) -> Record:

@@ -32,8 +32,8 @@ _SKEW_MS: Final = 500
 """The allowance for clock skew: a value dated up to this long after a loss of contact may have been written before
 it."""
 _NO_ROOM: Final = (
-    "this key keeps too many expired values that another region or an unreachable replica may have prolonged; "
-    "try again later, give it a longer TTL, or replace it with SET or DEL"
+    "this key keeps too many expired values that another region or an unreachable replica may have extended; try "
+    "again later, give it a longer TTL, or replace it with SET or DEL"
 )
 
 Periods = list[tuple[int, int]]

@@ -47,11 +47,11 @@ class Index(msgspec.Struct, frozen=True, array_like=True):
         if self == FEED or (self.name == TTL_NAME and self.attributes):
             return
         if not _NAME.fullmatch(self.name):
-            raise CallerError(f"an index's name has 1 to {NAME_CHARACTERS_MAX} letters, digits, '_', '.' and '-'")
+            raise CallerError(f"an index name must have 1 to {NAME_CHARACTERS_MAX} letters, digits, '_', '.' or '-'")
         if not self.attributes and not 1 <= len(self.field) <= NAME_CHARACTERS_MAX:
-            raise CallerError(f"an indexed field's name has 1 to {NAME_CHARACTERS_MAX} characters")
+            raise CallerError(f"an indexed field's name must have 1 to {NAME_CHARACTERS_MAX} characters")
         if self.field.count(".") >= FIELD_DEPTH_MAX:
-            raise CallerError(f"an indexed field is at most {FIELD_DEPTH_MAX} levels deep")
+            raise CallerError(f"an indexed field can be at most {FIELD_DEPTH_MAX} levels deep")
 
     def is_like(self, other: Index) -> bool:
         return replace(self, id=other.id) == other
@@ -97,10 +97,12 @@ def changed(table: Mapping[bytes, tuple[Index, ...]], change: IndexChange, versi
         if not kept.setdefault(index.name, replace(index, id=number)).is_like(index):
             raise CallerError(f"index '{index.name}' exists with another field or type. Drop it first")
     if len(kept) > INDEXES_MAX:
-        raise CallerError(f"a bucket has at most {INDEXES_MAX} indexes, including its change feed")
+        raise CallerError(f"a bucket can have at most {INDEXES_MAX} indexes, including its change feed. Drop one first")
     found = {name: indexes for name, indexes in {**table, bucket: tuple(kept.values())}.items() if indexes}
     if len(found) > INDEXED_BUCKETS_MAX:
-        raise CallerError(f"at most {INDEXED_BUCKETS_MAX} buckets can have indexes")
+        raise CallerError(
+            f"at most {INDEXED_BUCKETS_MAX} buckets can have indexes. Drop the indexes of another bucket first"
+        )
     return found
 
 

@@ -14,7 +14,7 @@ class PagesMissing(StorageError):
     """An operation needs the pages `ids`, which this node lacks. It can be repeated once they have been fetched."""
 
     def __init__(self, pages: Any, ids: Sequence[bytes]) -> None:
-        super().__init__("this node lacks a part of the collection")
+        super().__init__("this node is missing part of the collection")
         self.pages = pages
         """The operation's `PageSet`, to which fetched pages are added. It is untyped to avoid an import cycle."""
         self.ids = ids

@@ -69,7 +69,7 @@ def rows_in(encoded: bytes) -> Rows:
     """Decode a page. Raises `msgspec.DecodeError` if it is invalid."""
     level, rows = _decode(encoded)
     if not rows or level != encoded[1]:
-        raise msgspec.DecodeError("no page: it is empty, or has an impossible level")
+        raise msgspec.DecodeError("invalid page: it is empty, or has an invalid level")
     return rows
 
 
@@ -78,7 +78,7 @@ def children_in(encoded: bytes) -> list[bytes]:
     below = id_of(encoded)[0] + 1
     children = [] if below > LEAF else [row[1] for row in rows_in(encoded)]
     if any(len(child) != ID_BYTES or child[0] != below for child in children):
-        raise msgspec.DecodeError("no page: its children are not one level below it")
+        raise msgspec.DecodeError("invalid page: its children are not one level below it")
     return children
 
 

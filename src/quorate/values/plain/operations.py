@@ -13,12 +13,12 @@ from quorate.values.versions.attempts import has_ended, has_operation
 from quorate.values.versions.losers import is_loser, without_losers
 
 ANOTHER_WRITE: Final = (
-    "this operation id belongs to another write of this key: give an operation id of its own for each write, and the "
-    "same one only to repeat it"
+    "this operation id was already used for a different write of this key. Use a new id for each write, and reuse an "
+    "id only for a retry"
 )
 ENDED: Final = (
-    "a write with this operation id was done, and has been replaced or deleted since: give each write an operation id "
-    "of its own"
+    "a write with this operation id was already done, and has since been replaced or deleted. Use a new id for each "
+    "write"
 )
 FORGOTTEN: Final = "an earlier attempt may have been done, and the key has changed too much since to tell; read the key"
 

@@ -43,7 +43,7 @@ _checksum: Final = xxh32_digest
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Context).decode
 
-_ADVICE: Final = "hand back, unchanged, the context of a get or put of this key, or leave it out"
+_ADVICE: Final = "pass the unchanged context from a get or put of this key, or leave it out"
 
 
 def encode_context(context: Context) -> str:
@@ -74,7 +74,7 @@ def decode_context(token: str | bytes) -> Context:
         return EMPTY_CONTEXT
     if len(token) > CONTEXT_TOKEN_BYTES_MAX:
         raise CallerError(
-            f"malformed context: {len(token)} bytes, and none is longer than {CONTEXT_TOKEN_BYTES_MAX}; {_ADVICE}"
+            f"malformed context: it has {len(token)} bytes, and the limit is {CONTEXT_TOKEN_BYTES_MAX}; {_ADVICE}"
         )
     try:
         text = token.encode("ascii") if isinstance(token, str) else token
@@ -85,7 +85,7 @@ def decode_context(token: str | bytes) -> Context:
     if _checksum(payload) != packed[-_CHECK_BYTES:]:
         raise CallerError(f"malformed context: it was cut short or changed; {_ADVICE}")
     if payload[:1] != _VERSION:
-        raise CallerError(f"malformed context: not of a version that this node knows; {_ADVICE}")
+        raise CallerError(f"malformed context: unknown format version; {_ADVICE}")
     try:
         context = _decode(payload[1:])
     except (ValueError, RecursionError):  # Invalid UTF-8 raises `ValueError`, and too much nesting `RecursionError`.
@@ -120,7 +120,8 @@ def _check(context: Context) -> None:
         raise CallerError(f"malformed context: it lists too many operations; {_ADVICE}")
     if not (context.clock or context.key_hash) or len(context.clock) > CONTEXT_ENTRIES_MAX:
         raise CallerError(
-            f"malformed context: {len(context.clock)} actors, and there are 1 to {CONTEXT_ENTRIES_MAX}; {_ADVICE}"
+            f"malformed context: it has {len(context.clock)} actors, but must have 1 to {CONTEXT_ENTRIES_MAX}; "
+            f"{_ADVICE}"
         )
 
 

@@ -19,8 +19,8 @@ from quorate.values.versions.write_rules import Rules
 SHORT_LIST_MAX: Final = ENDED_MAX + READ_OPERATIONS_MIN
 """The most entries of an `ended` list that is in a context token, or that has no timestamp."""
 KEY_IS_FULL: Final = (
-    f"an earlier attempt may have been done. This one was not: the key already remembers {RETRIES_MAX:,} retries for a "
-    "node that is or was out of contact. Read the key, and write it again without a retry"
+    f"an earlier attempt may have been done. This retry was refused, because the key already tracks {RETRIES_MAX:,} "
+    "retries for a node that is or was unreachable. Read the key, and send a new write if needed"
 )
 _MINUTE_BITS: Final = 26
 _TIME_PREFIX: Final = 0x1E_847B_D5A7

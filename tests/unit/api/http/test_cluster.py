@@ -216,7 +216,7 @@ def test_an_abort_is_planned_and_then_committed() -> None:
 def test_a_force_is_planned_and_then_committed() -> None:
     async def story(http: Session) -> None:
         planned = (await http.post("/v1/cluster/force", {"lost": ["n2", "n3"]})).json()
-        assert "n1: what is left" in planned["warnings"][1]
+        assert "n1: the remaining members" in planned["warnings"][1]
         assert planned["losses"] == [{"bucket": "b", "loses": "all"}] and "bucket 'b'" in planned["warnings"][2]
         assert http.store.data.lost == []
         for document in ({"lost": ["n2"], "commit": planned["id"]}, {"lost": ["n9"]}):

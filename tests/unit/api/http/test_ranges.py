@@ -47,8 +47,8 @@ def test_values_have_their_contexts() -> None:
 @pytest.mark.parametrize(
     ("query", "message"),
     [
-        ("", "only keys that share a tag have an order"),
-        ("?prefix=alice", "not 'alice'"),
+        ("", "a range needs a prefix that includes a"),
+        ("?prefix=alice", "got 'alice'"),
         ("?prefix=%7Ba%7D&reverse=yes", "reverse must be true or false"),
         ("?prefix=%7Ba%7D&limit=1001", "limit must be from 1 to 1000"),
     ],

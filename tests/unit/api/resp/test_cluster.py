@@ -139,7 +139,7 @@ def test_cluster_info_and_key_slots() -> None:
 def test_managing_the_cluster_by_redis_is_refused() -> None:
     session = Session()
     for arguments in (["MEET", "127.0.0.1", "1"], ["FAILOVER"], ["RESET"], ["NOSUCH"]):
-        assert "members are managed by the command quorate" in session.error("CLUSTER", *arguments)
+        assert "Use the quorate command to manage nodes" in session.error("CLUSTER", *arguments)
     assert "wrong number of arguments" in session.error("CLUSTER", "SLOTS", "x")
     assert "wrong number of arguments" in session.error("CLUSTER", "KEYSLOT")
 

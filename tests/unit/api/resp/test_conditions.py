@@ -207,7 +207,7 @@ def test_values_are_compared_with_others_or_with_their_digest() -> None:
     session.call("SADD", "set", "a")
     for arguments in (["SET", "set", "v", "IFNE", "x"], ["DELEX", "set", "IFEQ", "x"], ["DIGEST", "set"]):
         assert session.error(*arguments).startswith("WRONGTYPE"), arguments
-    assert "exclude each other" in session.error("SET", "k", "v", "NX", "IFEQ", "x")
+    assert "cannot be combined" in session.error("SET", "k", "v", "NX", "IFEQ", "x")
 
 
 @pytest.mark.parametrize(

@@ -55,7 +55,7 @@ def test_requests_become_commands(data: bytes, commands: list[list[bytes]]) -> N
         (b"*1\r\n$" + b"1" * 400, "invalid bulk length"),
         (b"*1\r\n:1\r\n", "expected '$', got ':'"),
         (b"*1\r\n\r\n", "expected '$', got ''"),
-        (b"*1\r\n$1\r\nabc\r\n", "longer than it says"),
+        (b"*1\r\n$1\r\nabc\r\n", "longer than its declared length"),
         (b"x" * limits.INLINE_COMMAND_BYTES_MAX, "too big inline request"),
     ],
 )

@@ -160,7 +160,7 @@ def test_keepttl_keeps_it() -> None:
         (["SET", "k", "v", "EX", "1", "xx"], "quorate bucket set default conflicts=none"),
         (["SET", "k", "v", "IFEQ", "w"], "quorate bucket set default conflicts=none"),
         (["SET", "k", "v", "EX", "0"], "invalid expire time"),
-        (["SET", "k", "v", "EX", "1", "PX", "1"], "options EX and PX exclude each other"),
+        (["SET", "k", "v", "EX", "1", "PX", "1"], "options EX and PX cannot be combined"),
         (["SET", "k", "v", "FOO"], "unknown option 'FOO'"),
         (["SETEX", "k", "-1", "v"], "invalid expire time"),
         (["MSET", "a", "1", "b"], "wrong number of arguments"),
@@ -341,7 +341,7 @@ def test_getex_answers_the_value_and_changes_its_lifetime() -> None:
     ]:
         assert session.call("GETEX", "k", *options) == b"v"
         assert session.call("PTTL", "k") == milliseconds, options
-    assert "exclude each other" in session.error("GETEX", "k", "EX", 1, "PERSIST")
+    assert "cannot be combined" in session.error("GETEX", "k", "EX", 1, "PERSIST")
     assert "unknown option" in session.error("GETEX", "k", "KEEPTTL")
     assert session.call("GETEX", "k", "EXAT", 1) == b"v"
     assert session.call("GET", "k") is None, "as in Redis, a time that has passed ends the value"

@@ -62,13 +62,16 @@ def test_values_are_what_a_get_replies() -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["events"], "only keys that share a tag have an order"),
-        (["events:alice"], "such as {alice}, not 'alice'"),
-        (["events:{}alice"], "only keys that share a tag"),
-        (["events:{alice"], "only keys that share a tag"),
+        (["events"], "a range needs a prefix that includes a"),
+        (["events:alice"], "such as {alice}; got 'alice'"),
+        (["events:{}alice"], "a range needs a prefix"),
+        (["events:{alice"], "a range needs a prefix"),
         (["{alice}", "LIMIT", "1001"], "LIMIT must be from 1 to 1000"),
         (["{alice}", "FROM", "k" * (KEY_BYTES_MAX + 1)], f"FROM has at most {KEY_BYTES_MAX} bytes"),
-        (["{alice}", "AFTER", "k"], "unknown option 'AFTER'; there are: FROM, TO, REV, VALUES, LIMIT, CURSOR, TIMEOUT"),
+        (
+            ["{alice}", "AFTER", "k"],
+            "unknown option 'AFTER'. Supported options: FROM, TO, REV, VALUES, LIMIT, CURSOR, TIMEOUT",
+        ),
     ],
 )
 def test_wrong_input_is_named(arguments: list[str], message: str) -> None:

@@ -258,7 +258,7 @@ def test_operators_actions_are_logged_with_their_result(caplog: pytest.LogCaptur
     found = [record.getMessage() for record in caplog.records]
     assert all(line.startswith("action user=anna address=127.0.0.1:50000 action=") for line in found)
     assert found[0].endswith('action="KV.BUCKET carts ttl=9" result=ok')
-    assert "nonsense" in found[1] and "is no property=value" in found[1]
+    assert "nonsense" in found[1] and "expected property=value" in found[1]
     assert found[2].partition("result=")[2].startswith('"ERR no plan is under way')
     assert found[3].endswith('action="KV.USER SET ops {}" result=ok'), "without the hash"
     assert found[4].endswith("result=ok")

@@ -117,14 +117,14 @@ def test_without_waiting_it_says_what_the_bucket_becomes(cluster: Buckets, capfd
     assert call(cluster, "set", "--no-wait", "--defaults", "n=3") == 0
     assert cluster.nodes[0].commands == [[b"KV.DEFAULTS", b"n=3"]]
     said = capfd.readouterr()
-    assert said.out.startswith("n=1\n") and "becomes n=3 r=2 w=2 when data has moved" in said.err
+    assert said.out.startswith("n=1\n") and "becomes n=3 r=2 w=2 once the data has moved" in said.err
 
 
 def test_a_change_that_was_taken_back_is_no_success(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
     cluster.told = [ONE.becoming(THREE), ONE.becoming(ONE)]
     cluster.transfers = [under_way(2, "p", buckets=[CHANGE]), steady(3)]
     assert call(cluster, "set", "carts", "n=3") == 1
-    assert "was taken back" in capfd.readouterr().err
+    assert "was aborted" in capfd.readouterr().err
 
 
 def test_another_change_is_waited_for_and_wrong_input_is_not(

@@ -54,7 +54,7 @@ def test_every_name_of_an_export_gives_all_its_items(tmp_path, name):
         ("manifest-files.json", b"", "0 items"),
         ("manifest-files.json", b'{"itemCount"', "damaged"),
         ("manifest-files.json", None, "missing"),
-        ("manifest-summary.json", None, "no export"),
+        ("manifest-summary.json", None, "no DynamoDB export"),
         ("manifest-summary.json", b'{"outputFormat": "ION"}', "ION"),
         ("manifest-summary.json", b'{"exportType": "INCREMENTAL_EXPORT"}', "incremental"),
     ],
@@ -72,5 +72,5 @@ def test_an_export_that_lacks_items_is_refused(tmp_path, name, body, cause):
 def test_of_several_exports_none_is_guessed(tmp_path):
     write_export(tmp_path / "monday")
     write_export(tmp_path / "tuesday")
-    with pytest.raises(CallerError, match="2 exports"):
+    with pytest.raises(CallerError, match="2 DynamoDB exports"):
         lines_of(tmp_path)

@@ -106,7 +106,11 @@ def test_csv_mistakes_cost_a_row_each() -> None:
 
 @pytest.mark.parametrize(
     ("text", "message"),
-    [("", "no header"), ("name,x\n", "no column is named 'id'; there are: name, x"), ("id,id\n", "twice: id")],
+    [
+        ("", "no header"),
+        ("name,x\n", "no column is named 'id'. The columns are: name, x"),
+        ("id,id\n", "duplicate column names: id"),
+    ],
 )
 def test_a_csv_without_a_proper_header_is_refused(text: str, message: str) -> None:
     with pytest.raises(CallerError, match=message):

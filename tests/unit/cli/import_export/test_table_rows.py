@@ -79,7 +79,12 @@ def test_rows_that_are_no_items_are_rejected_one_by_one(target):
         (TABLE, b"id,n,AGE\na,1,30\n", None, "Rename"),
         (TABLE, b"id,email\na,x\n", None, "sort key"),
         (TABLE, write_line(b"a", [Value(b"{}", JSON_TYPE, 0)]), None, "export of a bucket"),
-        (TABLE, export_of(replace(TABLE, schema=KeySchema((Attribute("other", "S"),)))), None, "another key"),
+        (
+            TABLE,
+            export_of(replace(TABLE, schema=KeySchema((Attribute("other", "S"),)))),
+            None,
+            "a different key schema",
+        ),
     ],
 )
 def test_a_file_whose_rows_the_table_would_not_show_is_refused(target, table, body, key_field, cause):
@@ -99,5 +104,5 @@ def test_only_the_export_of_a_table_replaces_a_table(target):
     assert len(list(target().rows_to_load(Path("f"), io.BytesIO(export_of(TABLE)), None))) == 2
     without_description = export_of(TABLE).splitlines()[0]
     for body, key_field in ((b"id,n\na,1\n", "id"), (without_description, None), (b"", None)):
-        with pytest.raises(CallerError, match="delete the table"):
+        with pytest.raises(CallerError, match="replaces the table's definition"):
             target().rows_to_load(Path("f"), io.BytesIO(body), key_field)

@@ -133,7 +133,7 @@ def test_status_tells_of_a_plan_of_lagging_rings_and_of_several_versions(
     request.addfinalizer(node.close)
     assert run(["status", "--node", node.address]) == 0
     out = capfd.readouterr().out
-    assert "plan p9 is under way: n3 leaves (ring version 7); `quorate transfers` shows its progress" in out
+    assert "plan p9 is in progress: n3 leaves (ring version 7); `quorate transfers` shows its progress" in out
     assert "n2 uses ring version 6; the newest is 7" in out
     assert "n1 uses ring" not in out
     assert "freshness, as n1 has measured it: n=3 r=1 w=1: not enough measurements yet (2 of 1000)" in out

@@ -119,7 +119,7 @@ def test_a_plan_that_was_taken_back_is_told_from_one_that_was_done(
     cluster.after_commit = [under_way(2, "p1"), steady(3)]
     cluster.names_after = ["n1", "n2", "n3"]
     assert call(cluster, "join", "n4", "--yes") == 1
-    assert "plan p1 was taken back" in capfd.readouterr().err
+    assert "plan p1 was aborted" in capfd.readouterr().err
 
 
 def test_a_change_under_way_is_waited_for(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
@@ -128,7 +128,7 @@ def test_a_change_under_way_is_waited_for(cluster: Cluster, capfd: pytest.Captur
     cluster.after_commit = [under_way(5, "p4"), steady(7)]
     assert call(cluster, "join", "n4", "--yes") == 0
     out, err = capfd.readouterr()
-    assert "plan other is under way: n4 joins (ring version 2); waiting for its end" in err
+    assert "plan other is in progress: n4 joins (ring version 2); waiting for it to finish" in err
     assert "ring version 7" in out
     assert cluster.commits == [b"p4"]
 
@@ -226,7 +226,7 @@ def test_interrupted_the_plan_goes_on(
 
     monkeypatch.setattr("time.sleep", interrupt)
     assert call(cluster, "join", "n4", "--yes") == 130
-    assert "plan p1 goes on without you" in capfd.readouterr().err
+    assert "plan p1 continues in the background" in capfd.readouterr().err
     assert not cluster.sent(b"KV.ABORT")
 
 
@@ -237,7 +237,7 @@ def test_transfers_tell_who_is_filled_and_what_is_waited_for(
     assert call(cluster, "transfers") == 0
     out = capfd.readouterr().out
     rows = [line.split() for line in out.splitlines()]
-    assert "plan p1 is under way: n4 joins (ring version 3)" in out
+    assert "plan p1 is in progress: n4 joins (ring version 3)" in out
     assert "stage 1 of 2" in out
     row = [
         "n4",
@@ -281,7 +281,7 @@ def test_watching_ends_with_the_plan(cluster: Cluster, capfd: pytest.CaptureFixt
 def test_abort(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
     cluster.transfers = [under_way(2, "p1"), steady(3)]
     assert call(cluster, "abort") == 0
-    assert "plan p1 was taken back" in capfd.readouterr().out
+    assert "plan p1 was aborted" in capfd.readouterr().out
     assert len(cluster.sent(b"KV.ABORT")) == 1
 
 
@@ -291,7 +291,7 @@ def test_members_and_candidates(cluster: Cluster, capfd: pytest.CaptureFixture[s
     assert [line.split()[0] for line in out.splitlines() if "stays" in line] == ["n1", "n2", "n3"]
     assert "waiting for `quorate join NODE`:" in out
     assert any(line.split()[:4] == ["n9", "h9", "z9", "2"] for line in out.splitlines())
-    assert "1 members have left for good" in out
+    assert "1 members have left;" in out
     assert call(cluster, "members", "--json") == 0
     assert len(json.loads(capfd.readouterr().out)["members"]) == 3
 
@@ -363,7 +363,7 @@ def test_the_ring_shows_both_sides(cluster: Cluster, capfd: pytest.CaptureFixtur
     assert rows["n1"][1:-4] == ["2", "50.0%", "100.0%", "1", "→", "2"]
     assert rows["n2"][1:-4] == ["2", "→", "0", "0.0%", "–", "1", "→", "–"]
     assert rows["n3"][1:-4] == ["0", "→", "2", "50.0%", "100.0%", "–", "→", "2"]
-    assert "plan p1 is under way: writes go to the old and new replicas" in out
+    assert "plan p1 is in progress: writes go to the old and new replicas" in out
 
 
 def test_between_two_members_that_cannot_be_reached_the_given_node_is_asked(monkeypatch: pytest.MonkeyPatch) -> None:

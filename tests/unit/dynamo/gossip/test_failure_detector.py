@@ -39,7 +39,7 @@ def test_suspicion_needs_evidence_and_says_why() -> None:
     detector.on_timeout(2, 100.0, 1_000.0)
     view = detector.view(2, 1_000.0)
     assert (view.state, list(detector.suspects)) == ("suspected", [2])
-    assert "3 requests unanswered lately, against 0 answered" in view.reason
+    assert "3 recent requests were not answered, and 0 were" in view.reason
 
 
 def test_a_busy_peer_that_fails_now_and_then_is_not_suspected() -> None:
@@ -135,7 +135,7 @@ def test_slow_is_told_by_comparison_and_load_on_all_makes_nobody_slow() -> None:
             detector.on_answer(peer, latency_ms)
     detector.tick(100.0)
     assert list(detector.slow) == [4]
-    assert "many times as long" in detector.view(4, 100.0).reason
+    assert "much more slowly" in detector.view(4, 100.0).reason
     assert detector.due_probes(100.0) == [4], "reads avoid it, so somebody has to ask how it is"
     for _ in range(200):
         for peer in (2, 3, 4):

@@ -49,7 +49,7 @@ def test_default_takes_a_setting_back() -> None:
     ("bucket", "changes", "text"),
     [
         (b"a", {"n": "17"}, "n must be from 1 to 16"),
-        (b"a", {"r": "4"}, "r=4 is above n=3: no request could ever succeed"),
+        (b"a", {"r": "4"}, "r=4 is above n=3, so no request could succeed"),
         (b"a", {"n": "1", "w": "2"}, "w=2 is above n=1"),
         (b"a", {"m": "1"}, "unknown bucket property 'm'"),
         (b"a", {"conflicts": "many"}, "conflicts must be siblings or lww or none"),
@@ -58,7 +58,7 @@ def test_default_takes_a_setting_back() -> None:
         (b"a", {"n": "many"}, "n must be a whole number"),
         (b"a", {"ttl": "1h"}, "ttl must be a whole number of seconds from 0 .* to 3153600000; got '1h'"),
         (b"a", {"ttl": "-1"}, "ttl must be a whole number of seconds from 0 .* to 3153600000; got '-1'"),
-        (DEFAULTS, {"n": "2"}, "bucket 'wide' does not allow that: r=3 is above n=2"),
+        (DEFAULTS, {"n": "2"}, "invalid for bucket 'wide': r=3 is above n=2"),
     ],
 )
 def test_what_makes_no_sense_is_refused(bucket: bytes, changes: dict[str, str], text: str) -> None:

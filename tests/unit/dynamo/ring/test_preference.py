@@ -101,7 +101,7 @@ def test_three_hosts_and_three_replicas_leave_only_the_rotation() -> None:
 @pytest.mark.parametrize(
     ("members", "partitions", "n", "message"),
     [
-        ([], 8, 3, "from 1 to 1024 members; got 0"),
+        ([], 8, 3, "must have 1 to 1024 members; got 0"),
         ([member(number) for number in range(1, MEMBERS_MAX + 2)], SLOTS, 3, "got 1025"),
         ([member(1)], 12, 3, "power of two"),
         ([member(1)], 0, 3, "power of two"),
@@ -113,9 +113,9 @@ def test_three_hosts_and_three_replicas_leave_only_the_rotation() -> None:
         ([member(1 << 16)], 8, 3, "a member's number is from 1"),
         ([member(1), msgspec.structs.replace(member(2), number=1)], 8, 3, "two members have the number 1"),
         ([member(1), msgspec.structs.replace(member(2), id=member(1).id)], 8, 3, "two members have the id"),
-        ([member(1), msgspec.structs.replace(member(2), name="n1")], 8, 3, "two members are called 'n1'"),
-        ([member(1, weight=0)], 8, 3, "weight is from 1 to 1000; 'n1' has 0"),
-        ([member(1, weight=1_001)], 8, 3, "weight is from 1 to 1000; 'n1' has 1001"),
+        ([member(1), msgspec.structs.replace(member(2), name="n1")], 8, 3, "two members are named 'n1'"),
+        ([member(1, weight=0)], 8, 3, "weight must be from 1 to 1000; 'n1' has 0"),
+        ([member(1, weight=1_001)], 8, 3, "weight must be from 1 to 1000; 'n1' has 1001"),
     ],
 )
 def test_a_ring_that_cannot_be_is_refused_with_the_reason(
@@ -126,7 +126,7 @@ def test_a_ring_that_cannot_be_is_refused_with_the_reason(
 
 
 def test_the_number_of_partitions_never_changes() -> None:
-    with pytest.raises(CallerError, match="the ring has 8 partitions, for ever"):
+    with pytest.raises(CallerError, match="the cluster has 8 partitions, which cannot be changed"):
         claim([1] * 8, [member(1)], 16, 3)
 
 

@@ -94,5 +94,5 @@ def test_epochs_last_for_decades() -> None:
 
 @pytest.mark.parametrize("wall_ms", [0, 1_577_836_799_999, 4_102_444_800_000])
 def test_a_store_is_not_born_by_a_clock_that_cannot_be_right(wall_ms: int) -> None:
-    with pytest.raises(StartupError, match="set the clock"):
+    with pytest.raises(StartupError, match="Set the clock"):
         first_epoch(wall_ms, 0)

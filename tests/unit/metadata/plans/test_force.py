@@ -47,8 +47,8 @@ def test_a_member_moves_while_a_plan_is_under_way_and_the_plan_goes_on() -> None
 def test_a_move_is_refused_if_it_is_another_change() -> None:
     ring = ring_of(3)
     refusals = [
-        ("name and these addresses already", member(2)),
-        ("another member is called 'n1'", moved(2, name="n1")),
+        ("already has this name and these addresses", member(2)),
+        ("another member is named 'n1'", moved(2, name="n1")),
         ("the host of 'n2' is h2", moved(2, host="h9")),
         ("the zone of 'n2'", moved(2, zone="y")),
         ("the id of 'n2'", moved(2, id="f" * 32)),
@@ -77,9 +77,7 @@ def test_a_forced_ring_goes_on_without_those_that_are_lost() -> None:
     assert voters(forced) == (1, 2)
     lists = JointPlacements(ring)
     orphaned = sum(not set(lists.of(partition, 3).read_replicas) & {1, 2} for partition in range(16))
-    assert orphaned and warnings == [
-        f"in buckets with n=3, all that is in {orphaned} partitions is lost with n3, n4, n5"
-    ]
+    assert orphaned and warnings == [f"in buckets with n=3, all data of {orphaned} partitions is lost with n3, n4, n5"]
     last = through(forced)
     assert [one.number for one in last.members] == [1, 2]
     assert [gone.number for gone in last.departed] == [3, 4, 5]

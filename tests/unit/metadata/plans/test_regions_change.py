@@ -100,7 +100,7 @@ def test_a_region_does_not_leave_if_the_others_are_too_small_for_the_data() -> N
 
 def test_regions_that_are_not_there_are_refused_by_their_name() -> None:
     cluster = with_waiting_region()
-    assert "no node in region 'ap' waits to join (candidates: n4 in us" in refusal(
+    assert "no node in region 'ap' is waiting to join (waiting nodes: n4 in us" in refusal(
         cluster, MembershipChange("join", region="ap")
     )
     assert "no member is in region 'us'. Regions: eu" in refusal(cluster, LEAVE)

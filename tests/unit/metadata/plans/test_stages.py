@@ -89,9 +89,9 @@ def test_a_newcomer_that_never_connected_has_not_departed() -> None:
 def test_a_plan_that_is_read_already_only_goes_forward() -> None:
     ring = ring_of(3)
     reading_new = next_stage(start(ring, plan_join(ring, [member(4)], [DEFAULT])))
-    with pytest.raises(CallerError, match="only go forward"):
+    with pytest.raises(CallerError, match="can no longer be aborted"):
         abort(reading_new)
-    with pytest.raises(CallerError, match="no plan is under way"):
+    with pytest.raises(CallerError, match="no plan is in progress"):
         abort(ring)
 
 
@@ -145,12 +145,12 @@ def test_a_plan_holds_for_one_version_of_the_ring() -> None:
     ring = ring_of(3)
     one, other = plan_join(ring, [member(4)], [DEFAULT]), plan_join(ring, [member(5)], [DEFAULT])
     under_way = start(ring, one)
-    with pytest.raises(CallerError, match="is under way"):
+    with pytest.raises(CallerError, match="is in progress"):
         start(under_way, other)
-    with pytest.raises(CallerError, match="is under way"):
+    with pytest.raises(CallerError, match="is in progress"):
         plan_join(under_way, [member(5)], [DEFAULT])
     done = through(under_way)
-    with pytest.raises(CallerError, match="plan again"):
+    with pytest.raises(CallerError, match="Make a new plan"):
         start(done, other)
     assert len(joined(done, 5).members) == 5
 
@@ -175,12 +175,15 @@ def test_what_is_refused() -> None:
         ("n=3 needs 3 hosts, and only 2 would remain", lambda: plan_replace(ring, [2], [on_host(4, "h1")], [DEFAULT])),
         ("was removed from this cluster", lambda: plan_join(gone, [clone(member(5), id=f"{2:032x}")], [DEFAULT])),
         ("never used twice", lambda: plan_join(gone, [clone(member(2), id="f" * 32)], [DEFAULT])),
-        ("is a member already", lambda: plan_join(ring, [clone(member(4), id=f"{2:032x}")], [DEFAULT])),
-        ("exists; give the new one another", lambda: plan_replace(ring, [2], [clone(member(4), name="n2")], [DEFAULT])),
+        ("is already a member", lambda: plan_join(ring, [clone(member(4), id=f"{2:032x}")], [DEFAULT])),
+        (
+            "exists; start the new node with another",
+            lambda: plan_replace(ring, [2], [clone(member(4), name="n2")], [DEFAULT]),
+        ),
         ("no member has the number 9", lambda: plan_leave(ring, [9], [DEFAULT])),
         ("the only member", lambda: plan_leave(lone, [1], [Quorum(1, 1, 1)])),
-        ("weight is from 1 to 1000", lambda: plan_weight(ring, [1], 0, [DEFAULT])),
-        ("weight is from 1 to 1000", lambda: plan_weight(ring, [1], 1_001, [DEFAULT])),
+        ("weight must be from 1 to 1000", lambda: plan_weight(ring, [1], 0, [DEFAULT])),
+        ("weight must be from 1 to 1000", lambda: plan_weight(ring, [1], 1_001, [DEFAULT])),
     ]
     for text, plan in refusals:
         with pytest.raises(CallerError, match=text):
@@ -200,7 +203,7 @@ def test_a_small_cluster_may_grow_although_it_is_short_of_hosts() -> None:
 def test_what_only_a_stopped_member_has_is_told() -> None:
     ring = ring_of(4)
     plan = plan_replace(ring, [2], [member(5)], [Quorum(1, 1, 1), DEFAULT], stopped=True)
-    assert plan.warnings == [f"in buckets with n=1, all that is in {ring.owners.count(2)} partitions is lost with n2"]
+    assert plan.warnings == [f"in buckets with n=1, all data of {ring.owners.count(2)} partitions is lost with n2"]
 
 
 def test_a_plan_says_what_goes_from_whom_to_whom() -> None:
@@ -242,7 +245,7 @@ def test_what_is_waited_for_is_said() -> None:
     placements = JointPlacements(first)
     waiting = may_advance(placements, {1: 2, 2: 2}, {4: 1}, [DEFAULT])
     assert waiting is not None
-    assert waiting.text(names) == "1 partition waits until n4 holds all that the replicas before hold"
+    assert waiting.text(names) == "1 partition waits until n4 holds all data of the old replicas"
     waiting = may_advance(placements, {1: 2}, {4: 2}, [DEFAULT])
     assert waiting is not None
     assert waiting.text(names) == "1 partition waits until 1 of n2, n3 confirms the ring"
@@ -254,8 +257,8 @@ def test_what_is_waited_for_is_said() -> None:
 @pytest.mark.parametrize(
     ("waiting", "text"),
     [
-        (Waiting("bootstrap", (3,), 1, 7), "7 partitions wait until n3 holds all that the replicas before hold"),
-        (Waiting("bootstrap", (3, 5), 2, 7), "7 partitions wait until n3, n5 hold all that the replicas before hold"),
+        (Waiting("bootstrap", (3,), 1, 7), "7 partitions wait until n3 holds all data of the old replicas"),
+        (Waiting("bootstrap", (3, 5), 2, 7), "7 partitions wait until n3, n5 hold all data of the old replicas"),
         (Waiting("confirmation", (3,), 1, 7), "7 partitions wait until n3 confirms the ring"),
         (Waiting("confirmation", (3, 5), 2, 1), "1 partition waits until n3, n5 confirm the ring"),
         (Waiting("confirmation", (3, 4, 5), 2, 7), "7 partitions wait until 2 of n3, n4, n5 confirm the ring"),

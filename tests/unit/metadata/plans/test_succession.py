@@ -114,5 +114,5 @@ def test_no_decision_changes_quorums_otherwise_than_by_a_plan() -> None:
         (begun, ClusterMetadata(steady.ring, table)),
         (reading_new, ClusterMetadata(steady.ring, steady.buckets)),
     ):
-        with pytest.raises(CallerError, match="only change by a plan"):
+        with pytest.raises(CallerError, match="another plan has started or ended"):
             check_succession(before, after)

@@ -74,7 +74,7 @@ def test_whoever_answers_differently_or_not_at_all_begins_anew(changes: dict[str
     [
         ({"peers": [*PEERS[:2], "h4:7601"]}, "only h3 has h4:7601, and only h1 has h3:7601. Start all nodes with the"),
         ({"peers": PEERS[:2]}, "only h3 has nothing, and only h1 has h3:7601"),
-        ({"weight": 0}, "cannot be a member: a weight is from 1"),
+        ({"weight": 0}, "cannot be a member: a weight must be from 1"),
         ({"peer_address": "h4:7601"}, "is h3, whose address is h4:7601"),
         ({"name": "h1"}, "is called 'h1', as h1:7601 is. Start one of them with another --name"),
         ({"name": "h2"}, "is called 'h2', as h2:7601 is"),

@@ -286,7 +286,7 @@ def test_a_running_node_of_the_first_release_is_recognised(cluster_id, found):
             with server.accept()[0] as link:
                 if b"quorate" in (received := link.recv(4096)):
                     hello = [1, "quorate", 1, 1, format_1.CLUSTER_ID, 2, "i", "n2", bytes(32)]
-                    refusal = [4, "wrong cluster", "clusters never merge"]
+                    refusal = [4, "wrong cluster", "Clusters cannot merge"]
                     link.sendall(bytes(12) + format_1.encode(refusal if b"d" * 32 in received else hello))
 
     with socket.create_server(("127.0.0.1", 0)) as server:

@@ -60,7 +60,7 @@ def test_files_that_cannot_be_used_are_refused_with_the_reason(
         ({"tls_certificate": str(empty)}, "is not a certificate in PEM format"),
         ({"tls_key": "/nowhere"}, "cannot read tls_key /nowhere"),
         ({"tls_key": str(authority.path)}, "the key must not be encrypted"),
-        ({"tls_key": str(other)}, "does not belong to the certificate"),
+        ({"tls_key": str(other)}, "does not match the certificate"),
         ({"tls_client_ca": str(empty)}, "holds no CA certificate"),
     ):
         with pytest.raises(StartupError, match=re.escape(reason)):

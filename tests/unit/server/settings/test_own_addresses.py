@@ -57,7 +57,7 @@ def test_a_node_finds_itself(peers: tuple[str, ...], more: dict[str, Any], entry
         (("db2:7601", ELSEWHERE, "unknown:7601"), {}, r"address or a name of this machine \(db1\)"),
         (("db1:7601", ELSEWHERE), {"peer_listen": "0.0.0.0:7602"}, "no entry of --peers"),
         (("127.0.0.1:7601", "127.0.0.1:7602"), {}, "several entries of --peers are this machine: 127.0.0.1:7601, 127"),
-        (("db1:7601", ELSEWHERE), {"peer_advertise": "db3:7601"}, "does not have this node's --peer-advertise address"),
+        (("db1:7601", ELSEWHERE), {"peer_advertise": "db3:7601"}, "does not include this node's --peer-advertise"),
     ],
 )  # fmt: skip
 def test_a_node_that_is_not_there_or_more_than_once_is_told_so(

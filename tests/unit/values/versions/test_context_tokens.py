@@ -123,7 +123,7 @@ def test_what_is_not_base64url_is_refused(token: str | bytes) -> None:
 @given(st.text(max_size=60) | st.binary(max_size=60) | st.text(alphabet=sorted(URL_SAFE), min_size=1, max_size=60))
 def test_garbage_is_refused_and_never_crashes(token: str | bytes) -> None:
     if token:
-        with pytest.raises(CallerError, match="hand back, unchanged"):
+        with pytest.raises(CallerError, match="pass the unchanged context"):
             decode_context(token)
 
 
@@ -139,7 +139,7 @@ def test_garbage_with_a_right_checksum_is_refused_or_sane(packed: bytes) -> None
 
 
 def test_the_size_is_checked_before_anything_else() -> None:
-    with pytest.raises(CallerError, match=f"none is longer than {CONTEXT_TOKEN_BYTES_MAX}"):
+    with pytest.raises(CallerError, match=f"the limit is {CONTEXT_TOKEN_BYTES_MAX}"):
         decode_context("!" * (CONTEXT_TOKEN_BYTES_MAX + 1))
 
 
@@ -159,7 +159,7 @@ def test_another_version_is_refused_by_name() -> None:
         ([{A: 1}, -1], "clock and a time"),
         ([{A: 1}, TIME_MAX + 1], "clock and a time"),
         ([{}, 5], "0 actors"),
-        ([dict.fromkeys(range(1, CONTEXT_ENTRIES_MAX + 2), 1), 5], "actors, and there are"),
+        ([dict.fromkeys(range(1, CONTEXT_ENTRIES_MAX + 2), 1), 5], "actors, but must have"),
         ([{"a": 1}, 5], "clock and a time"),
         ([{A: 1.5}, 5], "clock and a time"),
         ([[A, 1], 5], "clock and a time"),

@@ -84,7 +84,11 @@ async def run_commands(call: Call) -> web.StreamResponse:
     try:
         connection.connection_made(transport)
         if connection.closing:
-            raise Problem("overloaded", "this node's limit of Redis clients is reached", {"Retry-After": "1"})
+            raise Problem(
+                "overloaded",
+                "this node has reached its limit of Redis clients. Close unused connections, or use another node",
+                {"Retry-After": "1"},
+            )
         connection.log_in(call.login)
         # QUIT makes the server close the connection after the last reply.
         connection.data_received(b"".join(map(replies.bulks, [*commands, [b"QUIT"]])))

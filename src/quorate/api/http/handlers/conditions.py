@@ -39,11 +39,11 @@ def is_conditional(call: Call) -> bool:
     if all(options.get(name) is None for name in CONDITIONS):
         return False
     if "Quorate-Context" in options:
-        _refuse("a write has either Quorate-Context or If-… conditions; send one of them")
+        _refuse("send either Quorate-Context or an If-… condition, not both")
     if not call.has_conditions and call.store.serves:  # A node that is not serving reports that instead.
         _refuse(needs_serialised(call.path["bucket"]))
     if all(name in options for name in ("If-Match", "If-None-Match", "Quorate-Operation")):
-        _refuse("a write with Quorate-Operation has either If-Match or If-None-Match; send one of them")
+        _refuse("with Quorate-Operation, send either If-Match or If-None-Match, not both")
     return True
 
 
@@ -67,7 +67,7 @@ async def write_if_met(call: Call, write: Callable[[int, Context | None], Awaita
         )
     if result.done:
         return result
-    raise overloaded("other clients keep changing the key", 0)
+    raise overloaded("other clients keep changing the key; try again", 0)
 
 
 async def _write_if_match(
@@ -104,7 +104,7 @@ def refuse_ignored_fields(call: Call) -> None:
         raise Problem("bad-request", detail, close=True, outcome="not done")
     for name in CONDITIONS:
         if name in headers and name not in call.options:
-            _refuse(f"{name} is for writes of a whole value; read the key, and PUT it with If-Match")
+            _refuse(f"{name} works only when you write a whole value. Read the key, and PUT it with If-Match")
 
 
 def _refuse(detail: str) -> None:
@@ -116,7 +116,7 @@ async def unmet(call: Call, before: GetResult) -> web.StreamResponse:
     token, siblings = encode_context(before.context), siblings_of(before)
     problem = Problem(
         "condition-not-met",
-        "the key has another value now, which is in `siblings`" if siblings else "the key does not exist",
+        "the key's value has changed; `siblings` has the current one" if siblings else "the key does not exist",
         outcome="not done",
         context=token,
         siblings=documents_of(siblings),

@@ -35,7 +35,7 @@ async def go_to_page(call: Call) -> web.StreamResponse:
 async def get_asset(call: Call) -> web.StreamResponse:
     asset = call.server.assets.get(call.path.get("file", ""))
     if asset is None:
-        raise Problem("not-found", "the dashboard has no such file; it begins at /ui/")
+        raise Problem("not-found", "the dashboard has no such file. Open /ui/")
     headers = {**_HEADERS, "ETag": asset.etag}
     known = call.request.headers.get("If-None-Match", "").split(",")
     if asset.etag in [tag.strip().removeprefix("W/") for tag in known]:

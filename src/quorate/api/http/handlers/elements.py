@@ -40,11 +40,11 @@ async def get_element(call: Call) -> web.StreamResponse:
 
     kind, found = await call.perform(read)
     if kind == COUNTER:
-        raise Problem("wrong-type", "the key holds a plain value, which has no cells: GET the key itself")
+        raise Problem("wrong-type", "the key holds a plain value, which has no fields or members. GET the key itself")
     if "type" in call.options and kind != _kind(call):
         raise Problem("wrong-type", wrong_type(kind, _kind(call)))
     if not found:
-        raise Problem("not-found", "the key holds no such cell")
+        raise Problem("not-found", "the key has no such field or member")
     if "If-Match" in call.options and not call.options["If-Match"].wildcard:
         raise Problem("condition-not-met", "a cell has no ETag. Send If-Match with a GET of the whole key")
     if "If-None-Match" in call.options and call.options["If-None-Match"].wildcard:

@@ -244,7 +244,7 @@ def _row(row: entries.Row) -> MemberRow:
 async def edit_entry(call: Call) -> web.StreamResponse:
     request = await read_document(call, EditRequest, 2 * call.server.value_bytes_max + HTTP_DOCUMENT_BYTES_MAX)
     if not await call.perform(lambda session: _apply(session, _key(call), request.edit)):
-        detail = "the key exists already, or has changed or expired since it was read. Read it again"
+        detail = "the key already exists, or has changed or expired since it was read. Read it again"
         raise Problem("condition-not-met", detail, outcome="not done")
     return web.Response(status=204)
 
@@ -255,7 +255,7 @@ async def _apply(session: Session, key: Key, edit: _Edit) -> bool:
         case SaveEdit():
             kind = content_type(edit.content_type.encode(), "content_type")
             if is_typed(kind):
-                raise CallerError("this content type is reserved for collections")
+                raise CallerError("this content type is reserved for collections. Choose another")
             seen = None if edit.context is None else decode_context(edit.context)
             return await entries.save_string(session, key, bytes_of(edit.value), kind, seen)
         case ElementEdit():
@@ -292,7 +292,7 @@ async def _append(key: Key, edit: AppendEdit, session: Session) -> bool:
     if edit.type == "list":
         await lists.push(session, key, values, left=False)
     elif len(values) % 2:
-        raise CallerError("an entry of a stream has a value for each field")
+        raise CallerError("a stream entry needs a value for each field")
     else:
         await access.update(session, key, lambda stream: stream_entries.add(stream, stream_entries.NewId(), values))
     return True

@@ -168,7 +168,7 @@ async def repair(call: Call) -> web.StreamResponse:
     if request.bucket is not None:
         check_bucket_name(bucket)
     what = f"of bucket {request.bucket}" if request.bucket is not None else "of all buckets"
-    warning = f"every record {what} on this node is read; ask each other node for its own"
+    warning = f"this node is now checking every record {what}. Send the same request to each other node"
     intent = _intent(call, "repair", [bucket.hex()], [warning])
     if request.commit is None:
         return json_answer(intent)
@@ -180,8 +180,8 @@ async def abort(call: Call) -> web.StreamResponse:
     request = await read_document(call, AbortRequest)
     plan = (await ask(call.store.transfers)).document["plan"]
     if plan is None:
-        raise Problem(_REFUSED, "no change of members is in progress")
-    warning = f"plan {plan} is taken back, and what was copied for it is dropped"
+        raise Problem(_REFUSED, "no membership change is in progress")
+    warning = f"plan {plan} was aborted, and the data that was copied for it is discarded"
     intent = _intent(call, "abort", [plan], [warning], versioned=False)
     if request.commit is None:
         return json_answer(intent)
@@ -196,12 +196,13 @@ async def force(call: Call) -> web.StreamResponse:
     found = {name: called(members, name) for name in lost}
     unknown = [name for name in lost if not found[name]]
     if unknown:
-        raise Problem(_REFUSED, f"no member is called '{unknown[0]}'; /v1/cluster/members lists them")
+        raise Problem(_REFUSED, f"no member is named '{unknown[0]}'. GET /v1/cluster/members lists them")
     gone = [member.number for those in found.values() for member in those]
     staying = [member.name for member in members if member.number not in gone]
     warnings = [
-        f"{', '.join(lost)}: removed without asking anybody, and what only they hold is given up",
-        f"{', '.join(staying) or 'nobody'}: what is left; never do this while one of the lost may still run",
+        f"{', '.join(lost)}: removed without a vote. Writes that only they hold are lost",
+        f"{', '.join(staying) or 'nobody'}: the remaining members. Never do this while a lost member may still be "
+        "running",
     ]
     even_if_running, remedy = request.even_if_running, _remedy(request)
     intent = _intent(
@@ -227,7 +228,11 @@ def _whom(request: JoinRequest | LeaveRequest) -> tuple[str, str | None]:
         return request.node, None
     if isinstance(request.region, str) and request.node is UNSET:
         return "", request.region
-    raise CallerError("the request needs `node`" if request.region is UNSET else "name a node or a region, not both")
+    raise CallerError(
+        "the field `node` is missing. Add the node's name"
+        if request.region is UNSET
+        else "name a node or a region, not both"
+    )
 
 
 async def _grant(call: Call, change: MembershipChange, plan_id: str | None) -> web.StreamResponse:

@@ -46,7 +46,7 @@ async def answer(call: Call, result: GetResult) -> web.StreamResponse:
     siblings = siblings_of(result)
     token = encode_context(result.context)
     if not siblings:
-        detail = "the key holds no value, and no replica knows of one"
+        detail = "the key does not exist"
         if result.context.clock:
             detail = "the key was deleted, or its value has expired"
         raise Problem("not-found", detail, {"Quorate-Context": token}, context=token)
@@ -62,7 +62,9 @@ async def answer(call: Call, result: GetResult) -> web.StreamResponse:
     if len(siblings) > 1:
         headers["Vary"] = "Accept"
     elif not is_unchanged(options.get("If-Match"), options.get("If-Unmodified-Since"), tag, modified_ms):
-        raise Problem("condition-not-met", "the key has another value now", {"Quorate-Context": token}, context=token)
+        raise Problem(
+            "condition-not-met", "the key's value has changed. Read it again", {"Quorate-Context": token}, context=token
+        )
     if "If-None-Match" in options and options["If-None-Match"].match_weakly(tag):
         return web.Response(status=304, headers=headers)
     if len(siblings) == 1:

@@ -65,7 +65,7 @@ async def transact(call: Call) -> web.StreamResponse:
     _check_rights(call, Need.WRITE, {write.bucket for write in writes})
     unmet = await call.perform(lambda session: write_if(session, conditions, writes))
     if unmet:
-        detail = "nothing was written: `unmet` has the indexes of the conditions that do not hold"
+        detail = "nothing was written: `unmet` lists the indexes of the failed conditions"
         raise Problem("condition-not-met", detail, outcome="not done", unmet=unmet)
     return web.Response(status=204)
 
@@ -85,7 +85,7 @@ def _key(call: Call, document: ConditionDocument | WriteDocument) -> Key:
 
 def _condition(key: Key, document: ConditionDocument) -> Condition:
     if (document.context is UNSET) == (document.exists is UNSET):
-        raise CallerError("a condition has either `context` or `exists`")
+        raise CallerError("each condition needs either `context` or `exists`, not both")
     if isinstance(document.context, str):
         return Condition(key, IF_UNCHANGED, decode_context(document.context))
     return Condition(key, IF_PRESENT if document.exists else IF_ABSENT)
@@ -95,10 +95,10 @@ def _write(key: Key, document: WriteDocument) -> PutRequest:
     given = (document.value, document.value_base64)
     values = [value.encode() if isinstance(value, str) else value for value in given if value is not UNSET]
     if len(values) + document.delete != 1:
-        raise CallerError("a write has one of `value`, `value_base64` and `delete`")
+        raise CallerError("each write needs exactly one of `value`, `value_base64` and `delete`")
     if document.delete:
         if document.content_type or document.ttl is not UNSET:
-            raise CallerError("a delete has no `content_type` and no `ttl`")
+            raise CallerError("a delete cannot have `content_type` or `ttl`. Remove them")
         return PutRequest(*key, delete=True)
     kind = content_type(document.content_type.encode(), "content_type")
     ttl_ms = BUCKET if document.ttl is UNSET else 1000 * document.ttl

@@ -57,7 +57,7 @@ def _span(arguments: list[bytes]) -> BitRange:
 async def bitcount(call: Call, arguments: list[bytes]) -> bytes:
     """BITCOUNT key [start end [BYTE | BIT]]"""
     if len(arguments) == 3:
-        raise CallerError("syntax error; a start needs an end")
+        raise CallerError("syntax error; expected an end after the start")
     return replies.integer(await bitmaps.count(call, call.key(arguments[1]), _span(arguments[2:])))
 
 

@@ -32,7 +32,7 @@ def _timeout_ms(text: bytes) -> float:
     except ValueError:
         timeout_s = float("nan")
     if not isfinite(timeout_s):
-        raise CallerError("timeout is not a float or out of range; it is in seconds, and 0 is for ever")
+        raise CallerError("timeout is not a float or out of range; it is in seconds, and 0 waits forever")
     if timeout_s < 0:
         raise CallerError("timeout is negative")
     return 1000 * min(timeout_s, _TIMEOUT_S_MAX)
@@ -41,7 +41,7 @@ def _timeout_ms(text: bytes) -> float:
 def _is_last(text: bytes, kind: bytes) -> bool:
     first, last = _ENDS[kind]
     if text.upper() not in (first, last):
-        raise CallerError(f"syntax error; {first.decode()} or {last.decode()} is expected")
+        raise CallerError(f"syntax error; expected {first.decode()} or {last.decode()}")
     return text.upper() == last
 
 
@@ -89,7 +89,7 @@ def _multiple(call: Call, arguments: list[bytes], kind: bytes) -> Request:
     """Parse `numkeys key [key …] end [COUNT n]`."""
     at = 1 + _positive(arguments[0], "numkeys")
     if at >= len(arguments):
-        raise CallerError("syntax error; there are fewer keys than announced")
+        raise CallerError("syntax error; fewer keys were given than numkeys specifies")
     last, options = _is_last(arguments[at], kind), arguments[at + 1 :]
     counted = len(options) > 1 and options[0].upper() == b"COUNT"
     count = _positive(options[1], "count") if counted else 1

@@ -90,7 +90,7 @@ async def _check_sizes(call: Call, found: list[elements.Member], with_values: bo
 def count_of(arguments: list[bytes], least: int) -> int | None:
     """Parse the optional count in `command key [count]`."""
     if len(arguments) > 3:
-        raise CallerError("syntax error; after the key, only a count may stand")
+        raise CallerError("syntax error; only a count may follow the key")
     wording = NOT_AN_INTEGER if least else NEGATIVE
     beyond = "value is out of range" if least else NEGATIVE
     return integer(arguments[2], "the count", least, INTEGER_MAX, wording, beyond) if len(arguments) == 3 else None

@@ -32,7 +32,7 @@ def hello(connection: RespConnection, arguments: list[bytes]) -> None:
     resp3 = connection.resp3
     if len(arguments) > 1:
         if arguments[1] not in (b"2", b"3"):
-            connection.reply(replies.error("NOPROTO", "unsupported protocol version; there are 2 and 3"))
+            connection.reply(replies.error("NOPROTO", "unsupported protocol version; use 2 or 3"))
             return
         resp3 = arguments[1] == b"3"
     credentials, name = _hello_options(arguments)
@@ -74,7 +74,7 @@ def _hello_options(arguments: list[bytes]) -> tuple[tuple[bytes, bytes] | None, 
             at += 2
         else:
             # The option is not repeated, because it may be a password without its AUTH.
-            raise CallerError("syntax error in HELLO option; there are: AUTH user password, SETNAME name")
+            raise CallerError("syntax error in HELLO option; expected AUTH user password, or SETNAME name")
     return credentials, name
 
 
@@ -106,7 +106,7 @@ def _log_in(connection: RespConnection, user: bytes, password: bytes, accepted: 
     def turn_away() -> None:
         connection.runs_alone = False
         logins.audit.login(user.decode(errors="backslashreplace"), connection.address, _TOO_MANY)
-        pending.fill(replies.error("WRONGPASS", f"{_TOO_MANY}: this one was not checked. Connect again"))
+        pending.fill(replies.error("WRONGPASS", f"{_TOO_MANY}: this one was not checked. Reconnect"))
 
     if connection.failed_logins < FREE_FAILURES:
         logins.check(user, password, connection.address, judged)
@@ -131,7 +131,7 @@ def select(connection: RespConnection, arguments: list[bytes]) -> None:
     try:
         number = database_number(arguments[1])
     except CallerError:
-        connection.hold("SELECT was refused; send a valid SELECT to go on", _AFTER_SELECT)
+        connection.hold("the last SELECT was refused; send a valid SELECT to continue", _AFTER_SELECT)
         raise
     connection.release()
     _reply_in_database(connection, number, replies.OK)

@@ -45,7 +45,7 @@ def ttl_of(options: dict[bytes, Any], now_ms: int) -> int:
     """Return the TTL in milliseconds that the options of SET or GETEX request, or `NEVER` or `BUCKET`."""
     given = [name for name in _EXCLUSIVE if name in options]
     if len(given) > 1:
-        raise CallerError(f"syntax error: options {given[0].decode()} and {given[1].decode()} exclude each other")
+        raise CallerError(f"syntax error: options {given[0].decode()} and {given[1].decode()} cannot be combined")
     if not given or given[0] not in UNITS_MS:
         return NEVER if b"PERSIST" in options else BUCKET
     amount_ms: int = options[given[0]] * UNITS_MS[given[0]]

@@ -92,7 +92,7 @@ async def geodist(call: Call, arguments: list[bytes]) -> bytes:
 def _search(name: str, options: Options) -> tuple[Search, float]:
     """Return the search that the options describe, and its unit in metres."""
     if (b"FROMMEMBER" in options and b"FROMLONLAT" in options) or (b"BYRADIUS" in options and b"BYBOX" in options):
-        raise CallerError("syntax error; a search has one centre and one shape")
+        raise CallerError("syntax error; give exactly one centre and one shape")
     if not options.keys() & {b"FROMMEMBER", b"FROMLONLAT"}:
         raise CallerError(f"exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}")
     if not options.keys() & {b"BYRADIUS", b"BYBOX"}:

@@ -72,7 +72,7 @@ def command(connection: RespConnection, arguments: list[bytes]) -> None:
         case b"GETKEYS" | b"GETKEYSANDFLAGS":
             answer = _keys_of(table.get(named[0]) if named else None, arguments[2:])
         case _:
-            raise CallerError("unknown COMMAND subcommand; there are: INFO, DOCS, COUNT, LIST, GETKEYS")
+            raise CallerError("unknown COMMAND subcommand; use INFO, DOCS, COUNT, LIST or GETKEYS")
     connection.reply(replies.encode(answer, connection.resp3))
 
 
@@ -277,7 +277,7 @@ async def memory(call: Call, arguments: list[bytes]) -> bytes:
 def kv_top(connection: RespConnection, arguments: list[bytes]) -> None:
     activity = connection.server.activity
     if activity is None:
-        raise CallerError("this server does not record its activity")
+        raise CallerError("this node does not record a history")
     pending = connection.pending_reply()
     activity.top(lambda document: pending.fill(replies.json(document)))
 

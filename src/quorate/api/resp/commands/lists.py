@@ -75,7 +75,7 @@ async def linsert(call: Call, arguments: list[bytes]) -> bytes:
     """LINSERT key BEFORE | AFTER pivot element"""
     where = arguments[2].upper()
     if where not in (b"BEFORE", b"AFTER"):
-        raise CallerError("syntax error; BEFORE or AFTER must follow the key")
+        raise CallerError("syntax error; expected BEFORE or AFTER after the key")
     key = call.key(arguments[1])
     return replies.integer(await lists.insert(call, key, arguments[3], arguments[4], where == b"AFTER"))
 
@@ -115,7 +115,7 @@ async def lmove(call: Call, arguments: list[bytes]) -> bytes:
     """LMOVE source destination LEFT | RIGHT LEFT | RIGHT, or RPOPLPUSH source destination"""
     ends = [text.upper() for text in arguments[3:]] or [b"RIGHT", b"LEFT"]
     if not {*ends} <= {b"LEFT", b"RIGHT"}:
-        raise CallerError("syntax error; after the keys, LEFT or RIGHT must stand for each")
+        raise CallerError("syntax error; expected LEFT or RIGHT for the source, and for the destination")
     source, target = call.key(arguments[1]), call.key(arguments[2])
     from_left, to_left = ends[0] == b"LEFT", ends[1] == b"LEFT"
     if not pops.will_undo(call, [source, target]):

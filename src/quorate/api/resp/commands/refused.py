@@ -23,5 +23,7 @@ REASONS = {name.encode(): reason for reason, names in _GROUPS.items() for name i
 def refusal(name: bytes) -> bytes:
     reason = REASONS.get(name.upper())
     if reason is None:
-        return replies.error("ERR", f"unknown command '{replies.shown(name)}'; COMMAND LIST shows what there is")
+        return replies.error(
+            "ERR", f"unknown command '{replies.shown(name)}'; see COMMAND LIST for the supported commands"
+        )
     return replies.error("ERR", f"'{replies.shown(name)}' is not supported: {reason}")

@@ -86,7 +86,7 @@ async def zadd(call: Call, arguments: list[bytes]) -> bytes:
         at += 1
     given = arguments[at:]
     if not given or len(given) % 2:
-        raise CallerError("syntax error; each member needs a score before it")
+        raise CallerError("syntax error; expected a score before each member")
     if conditions & IF_ABSENT and conditions & IF_PRESENT:
         raise CallerError("XX and NX options at the same time are not compatible")
     if (conditions & ~IF_PRESENT).bit_count() > 1:
@@ -124,7 +124,7 @@ async def zrank(call: Call, arguments: list[bytes], reverse: bool = False) -> by
     """ZRANK or ZREVRANK key member [WITHSCORE]"""
     with_score = len(arguments) == 4
     if with_score and arguments[3].upper() != b"WITHSCORE":
-        raise CallerError("syntax error; after the member, only WITHSCORE may stand")
+        raise CallerError("syntax error; only WITHSCORE may follow the member")
     found = await sorted_sets.rank(call, call.key(arguments[1]), arguments[2], reverse)
     if found is None:
         return replies.null_array(call.resp3) if with_score else replies.null(call.resp3)
@@ -149,7 +149,7 @@ async def zmpop(call: Call, arguments: list[bytes]) -> bytes:
     at = 2 + len(names)
     end = arguments[at].upper() if at < len(arguments) else b""
     if end not in (b"MIN", b"MAX"):
-        raise CallerError("syntax error; after the keys, MIN or MAX must stand")
+        raise CallerError("syntax error; expected MIN or MAX after the keys")
     count = parse_options(arguments, at + 1, _COUNT_OPTION).get(b"COUNT", 1)
     keys = [call.key(name) for name in names]
     is_whole = call.spans(keys)
@@ -201,7 +201,9 @@ def _parse_range(arguments: list[bytes], known: Names, implied: Names) -> tuple[
         name = rest[at].upper()
         if name not in known and (name != _WITH_SCORES or _BY_NAME not in implied):
             given = rest[at][:32].decode("latin-1")
-            raise CallerError(f"syntax error; there is no option '{given}' here, but {b', '.join(known).decode()}")
+            raise CallerError(
+                f"syntax error; unknown option '{given}'. Supported options: {b', '.join(known).decode()}"
+            )
         options.add(name)
         if name == _LIMIT:
             if at + 2 >= len(rest):
@@ -211,7 +213,7 @@ def _parse_range(arguments: list[bytes], known: Names, implied: Names) -> tuple[
         at += 1
     by_score, by_name, reverse = _BY_SCORE in options, _BY_NAME in options, _REVERSE in options
     if by_score and by_name:
-        raise CallerError("syntax error, BYSCORE and BYLEX exclude each other")
+        raise CallerError("syntax error, BYSCORE and BYLEX cannot be combined")
     if _LIMIT in options and not (by_score or by_name):
         raise CallerError("syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX")
     if _WITH_SCORES in options and by_name:
@@ -286,7 +288,9 @@ def _parse_combination(
             how = how._replace(weights=weights)
             at += len(keys)
         else:
-            raise CallerError("syntax error; WEIGHTS needs one for each key, and AGGREGATE SUM, MIN or MAX")
+            raise CallerError(
+                "syntax error; WEIGHTS needs one weight for each key, and AGGREGATE needs SUM, MIN or MAX"
+            )
     return how, with_scores
 
 

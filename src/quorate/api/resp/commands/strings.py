@@ -59,7 +59,7 @@ async def set_(call: Call, arguments: list[bytes]) -> bytes:
     ttl_ms, expiry_ms = ttl_of(options, now_ms), expiry_of(options, now_ms)
     given = [name for name in (*_CONDITIONS, *_COMPARISONS) if name in options]
     if len(given) > 1:
-        raise CallerError(f"syntax error: {given[0].decode()} and {given[1].decode()} exclude each other")
+        raise CallerError(f"syntax error: {given[0].decode()} and {given[1].decode()} cannot be combined")
     condition = _CONDITIONS.get(given[0], ALWAYS) if given else ALWAYS
     chosen = strings.SetOptions(ttl_ms, b"KEEPTTL" in options, condition, _test(options), b"GET" in options, expiry_ms)
     result = await strings.put_with(call, key, arguments[2], chosen)

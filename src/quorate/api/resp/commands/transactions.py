@@ -71,7 +71,7 @@ async def _watch(call: Call, arguments: list[bytes]) -> bytes:
     watched = call.connection.watched
     keys = [key for key in dict.fromkeys(map(call.key, arguments[1:])) if key not in watched]
     if len(watched) + len(keys) > limits.WATCHED_KEYS_MAX:
-        raise CallerError(f"a client watches at most {limits.WATCHED_KEYS_MAX} keys; UNWATCH forgets them")
+        raise CallerError(f"a client can watch at most {limits.WATCHED_KEYS_MAX} keys; send UNWATCH to release them")
     watched.update(await watch(call, keys))
     return replies.OK
 

@@ -97,7 +97,7 @@ def _values(server: Server, key: bytes, reply: Any) -> Iterator[Command]:
         if content_type == _HYPERLOGLOG_TYPE:
             yield _put_registers(key, zlib.decompress(b64decode(json.loads(value)["registers"])))
         elif content_type.startswith(_COLLECTION_TYPES):
-            raise KeyRefused("the copy has another type")
+            raise KeyRefused("the key has a different type in Quorate than in Redis")
         else:
             yield b"SET", key, value
 

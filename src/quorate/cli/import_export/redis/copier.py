@@ -142,7 +142,7 @@ class Copier:
 
 
 def _refuse_name() -> Command:
-    raise KeyRefused("in Quorate, this name stands for a key of another database")
+    raise KeyRefused("in Quorate, this name refers to a key in another database. Rename the key in Redis")
 
 
 def _ask_each(server: Server, verb: bytes, keys: list[bytes], results: dict[bytes, int]) -> None:

@@ -73,7 +73,7 @@ class Journal:
         if found is not None and (found.cluster_id, found.database) != (wanted.cluster_id, wanted.database):
             raise CallerError(f"{path} records an import into another cluster, or of another database: {RESTART}")
         if found is not None and found.run_ids != wanted.run_ids:
-            raise CallerError(f"Redis has restarted or has other primaries since the import in {path}. {RESTARTED}")
+            raise CallerError(f"Redis has restarted or failed over since the import that {path} records. {RESTARTED}")
         self.path, self.position, self.resumed = path, found or wanted, found is not None
         self._names = path.with_name(path.name + ".keys")
         self.save()

@@ -141,7 +141,7 @@ class Server:
             advice = f". {self.advice}" if self.advice and not self._has_answered and role in self._open else ""
             raise Unavailable(f"{self.name} does not answer: {reason(error)}{advice}") from None
         except hiredis.ProtocolError:
-            raise PeerError(f"{self.name} does not speak the Redis protocol") from None
+            raise PeerError(f"{self.name} does not speak the Redis protocol. Check the host and port") from None
 
     def _open_connection(self, role: str) -> None:
         self._open[role] = self.connect(), hiredis.Reader()

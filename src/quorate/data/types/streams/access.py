@@ -95,6 +95,6 @@ async def remove_in_steps(session: Session, key: Key, step: Function[tuple[int, 
         removed, more = await update(session, key, step)
         total += removed
         if more:
-            session.progress = "a part was removed; repeat the command to remove the rest"
+            session.progress = "only some entries were removed; repeat the command to remove the rest"
             await session.pause()
     return total

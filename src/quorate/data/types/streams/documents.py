@@ -94,7 +94,7 @@ def _fill(stream: Stream, given: _Stream) -> Iterator[None]:
     for text, fields in given.entries:
         entry_id = _id(text)
         if entry_id <= last or not fields or len(fields) % 2:
-            raise CallerError("a stream's entries have ascending ids above 0-0, and fields and values in turn")
+            raise CallerError("a stream's entries must have ascending ids above 0-0, and alternating fields and values")
         stream.set_entry(entry_id, [_bytes(part) for part in fields])
         last = entry_id
         yield
@@ -109,7 +109,7 @@ def _fill(stream: Stream, given: _Stream) -> Iterator[None]:
             yield
         for one in group.pending:
             if stream.consumer(name, _bytes(one.consumer)) is None:
-                raise CallerError("the consumer of a pending entry is not among the consumers of its group")
+                raise CallerError("a pending entry names a consumer that is not in its group")
             stream.set_pending(name, _id(one.id), Pending(_bytes(one.consumer), one.delivered_ms, one.deliveries))
             yield
 

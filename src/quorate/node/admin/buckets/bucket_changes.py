@@ -186,10 +186,14 @@ class BucketChanges(Component):
             await known_everywhere(self._node, self._view.version)
         elif lagging := await self._lagging(bucket, ends_ms):
             text = f"the change is decided, but {', '.join(lagging)} has not confirmed it"
-            return Failure("unknown", f"{text}. Run no MULTI there until `quorate status` shows no problem", lagging)
+            return Failure(
+                "unknown", f"{text}. Do not use MULTI in it until `quorate status` shows no problem", lagging
+            )
         decided = self._view.metadata.buckets.properties(bucket)
         if any(getattr(decided, name) != getattr(wanted, name) for name in changes):
-            return Failure("unknown", "the change was decided, and has been taken back or changed again since")
+            return Failure(
+                "unknown", "the change was made, but has since been aborted or overridden. Check `quorate bucket show`"
+            )
         return Admin(self.document(bucket))
 
     async def _lagging(self, bucket: bytes, ends_ms: float) -> list[str]:
@@ -336,7 +340,7 @@ def _following(
     if not _converts(present, table, bucket):
         return with_buckets(present, table)
     if found is None:
-        raise CallerError("conflicts was changed at the same time; repeat the command")
+        raise CallerError("another client changed conflicts at the same time; repeat the command")
     # Prefer a plan even if the bucket was found empty, because a write may have arrived since that check.
     if found.empty and (found.absent or present.ring.transition is not None):
         merges = not (present.buckets.properties(bucket).serialised or table.properties(bucket).serialised)
@@ -373,7 +377,7 @@ def _table(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) 
     known = regions_of(present.ring)
     unknown = [region for region in after.region_names if region not in known]
     if unknown and after != before:
-        raise CallerError(f"no region is called '{unknown[0]}'; there are: {', '.join(filter(None, known)) or 'none'}")
+        raise CallerError(f"no region is named '{unknown[0]}'. Regions: {', '.join(filter(None, known)) or 'none'}")
     # Check n only if it changes. A forced removal can leave fewer than n members, and the operator must still be able
     # to change r and w.
     if after.n > members and after.n != before.n:

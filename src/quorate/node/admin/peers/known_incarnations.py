@@ -77,10 +77,12 @@ OUTDATED_CHECKS: Final = 3
 
 
 ALIEN: Final = (
-    "one of the two nodes belongs to a copy of the cluster, and copies never merge with their originals: stop the"
-    " copies, or turn them into a cluster of their own with `quorate detach`"
+    "one of the two nodes belongs to a copy of the cluster, and a copy cannot merge with its original. Stop the "
+    "copies, or turn them into a separate cluster with `quorate detach`"
 )
-RESUMED: Final = "the machine was set back together with its memory: the node begins anew, and connects again"
+RESUMED: Final = (
+    "the machine was restored from a snapshot that includes its memory. The node resets its state, and reconnects"
+)
 
 
 class _StoredIncarnations(msgspec.Struct, array_like=True):
@@ -191,7 +193,7 @@ class Incarnations(Component):
         """
         greeting = decode_greeting(encoded)
         if not 0 <= incarnation <= EPOCH_MASK:
-            raise PeerError(f"member {member} says that its store is in incarnation {incarnation}, which none can be")
+            raise PeerError(f"member {member} reports the invalid store incarnation {incarnation}")
         self._check_clocks()
         others = any(known.connected for number, known in self._known.items() if number != member)
         watching_ms = int(self._ports.clock.monotonic_ms() - self._watching_ms)

@@ -81,14 +81,17 @@ class Candidates(Component):
         for candidate in found:
             same = sum(other.name == candidate.name for other in found)
             if same > 1:
-                raise CallerError(f"{same} candidates are called '{candidate.name}': name the one you mean by its id")
+                raise CallerError(
+                    f"{same} waiting nodes are named '{candidate.name}'. Choose one by its id, which `quorate members "
+                    "--json` shows"
+                )
         if not found and called(self._view.ring.members, name):
             raise CallerError(f"{name} is already a member{if_member}")
         if not found:
             known = ", ".join(candidate.name for candidate in present) or "none"
             raise CallerError(
-                f"no node called '{name}' waits to join (candidates: {known}); start it with "
-                f"`quorate start --name {shell_word(name)} --data DIR --join {self._own_peer_address()}`"
+                f"no node named '{name}' is waiting to join (waiting nodes: {known}); start it with `quorate start "
+                f"--name {shell_word(name)} --data DIR --join {self._own_peer_address()}`"
             )
         return found
 
@@ -99,8 +102,8 @@ class Candidates(Component):
         if not found:
             known = ", ".join(f"{one.name} in {one.region or 'no region'}" for one in present) or "none"
             raise CallerError(
-                f"no node in region '{region}' waits to join (candidates: {known}). Start it with `quorate start --name"
-                f" NAME --data DIR --region {region} --join {self._own_peer_address()}`"
+                f"no node in region '{region}' is waiting to join (waiting nodes: {known}). Start it with `quorate "
+                f"start --name NAME --data DIR --region {region} --join {self._own_peer_address()}`"
             )
         return found
 
@@ -126,15 +129,15 @@ class Candidates(Component):
         if present:
             by = ", ".join(self._peers.names(present[former.number]))
             text = (
-                f"a member called '{former.name}' is running at {former.peer_address} and answered {by} just now."
-                " Start a new node with another --name. To give this one an empty disk, stop it first"
+                f"a member named '{former.name}' is running at {former.peer_address} and answered {by} just now. "
+                "Start a new node with another --name. To give this one an empty disk, stop it first"
             )
             return replace(reply, refused=text)
         if 2 * tried <= others:
             text = (
-                f"{tried} of the {others} other members of the cluster can be reached, and it takes more than half"
-                f" of them to confirm that the former {former.name} has stopped. Start the others. If they are lost"
-                f" for good, run {removal_of(self._view, down, may_plan=False)}"
+                f"only {tried} of the {others} other members can be reached, and more than half must confirm that the "
+                f"old {former.name} has stopped. Start the others. If they are lost for good, run "
+                f"{removal_of(self._view, down, may_plan=False)}"
             )
             return replace(reply, waits_for=text)
         if elsewhere := [member for member in members if member.number in down and member.host != former.host]:
@@ -163,7 +166,10 @@ class Candidates(Component):
     def _fault(self, message: Candidacy) -> str:
         """Return the reason why this candidate can never join, or "" if it can."""
         if any(gone.id == message.id for gone in self._view.ring.departed):
-            return f"{message.name} was removed from this cluster: give it an empty data directory to join anew"
+            return (
+                f"{message.name} was removed from this cluster. Start it with an empty data directory to join as a "
+                "new node"
+            )
         return malformed(message)
 
 
@@ -171,16 +177,19 @@ def malformed(message: Candidacy) -> str:
     """Return the reason why a candidate's description of itself is invalid, or "" if it is valid."""
     texts = (message.name, message.host, message.zone, message.region, message.software, message.engine)
     if len(message.id) != _ID_DIGITS or not message.name or max(map(len, texts)) > MEMBER_TEXT_CHARACTERS_MAX:
-        return "what the candidate says about itself is malformed"
+        return "the joining node sent a malformed description of itself"
     if not 1 <= message.weight <= MEMBER_WEIGHT_MAX:
-        return f"a weight is from 1 to {MEMBER_WEIGHT_MAX}; the candidate has {message.weight}"
+        return f"a weight must be from 1 to {MEMBER_WEIGHT_MAX}; the joining node has {message.weight}"
     for address in (message.peer_address, message.client_address, message.http_address):
         if len(address) > MEMBER_TEXT_CHARACTERS_MAX:
-            return f"an address of the candidate has more than {MEMBER_TEXT_CHARACTERS_MAX} characters"
+            return (
+                f"an address of the joining node has more than {MEMBER_TEXT_CHARACTERS_MAX} characters. Use a shorter "
+                "one"
+            )
         try:
             split_address(address)
         except CallerError as error:
-            return f"an address of the candidate is bad: {error}"
+            return f"an address of the joining node is invalid: {error}"
     return ""
 
 

@@ -269,5 +269,5 @@ def _unmoved(present: ClusterMetadata, plan: str, stage: Stage) -> ClusterMetada
     """Return the metadata `present` unchanged if it still has `plan` at this `stage`. Otherwise raise `CallerError`."""
     now = present.ring.transition
     if now is None or (now.plan, now.stage) != (plan, stage):
-        raise CallerError("somebody else has moved the plan on")
+        raise CallerError("another member has already advanced the plan")
     return present

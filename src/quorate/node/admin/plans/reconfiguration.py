@@ -98,7 +98,7 @@ class Reconfiguration(Component):
 
     async def _commit(self, change: MembershipChange, plan_id: str) -> Admin | Failure:
         if change.stopped and not change.even_if_running:
-            advice = "Stop it first, or leave out --stopped, and it hands over its data"
+            advice = "Stop it first, or leave out --stopped so that it hands over its data"
             await self._check_stopped(self._members_meant(change), advice)
         survey = await self._survey_for(change)
         made: list[tuple[ClusterMetadata, ClusterMetadata]] = []
@@ -111,7 +111,7 @@ class Reconfiguration(Component):
                 if found.id != plan_id:
                     transition = present.ring.transition
                     if transition is not None and transition.plan == plan_id:
-                        raise CallerError(f"plan {plan_id} has begun already")
+                        raise CallerError(f"plan {plan_id} has already started. `quorate transfers` shows its progress")
                     raise CallerError("the ring has changed since this plan was made. Make a new plan")
                 made[:] = [(present, _checked(started(present, found, buckets), survey, change.remedy))]
             return made[0][1]
@@ -267,7 +267,7 @@ class Reconfiguration(Component):
         members = self._view.ring.members
         found = called(members, name)
         if not found:
-            raise CallerError(f"no member is called '{name}'. Members: {', '.join(one.name for one in members)}")
+            raise CallerError(f"no member is named '{name}'. Members: {', '.join(one.name for one in members)}")
         return [member.number for member in found]
 
     def _document(self, plan: Plan, buckets: BucketTable) -> dict[str, Any]:

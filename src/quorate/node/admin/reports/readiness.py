@@ -71,7 +71,7 @@ class Readiness(Component):
             return f"this node has just connected, and waits a moment for {awaited}, which may have writes for it"
         missed = self._missed_writes() if self._may_step_aside() else ""
         if not missed and self._awaits_votes(waited_ms):
-            return "this node may have lost `conflicts=none` writes, and waits for the other replicas"
+            return "this node may have lost `conflicts=none` writes, and is waiting for the other replicas"
         self._was_ready = self._was_ready or not missed
         return missed
 

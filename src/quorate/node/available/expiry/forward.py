@@ -45,7 +45,7 @@ def forward_expiry(
         reply(result if isinstance(result, Failure) else ExpiryResult(result.siblings, result.collection))
 
     def fail(job: Put) -> None:
-        why = "no replica of this key could be reached"
+        why = "no replica of this key can be reached. Check `quorate status`"
         reply(node.load.put_failed(peers.failure("unavailable", why, list(job.placement.read_replicas))))
 
     def restart(again: PlainPutRequest, _: PutReply) -> None:

@@ -44,7 +44,7 @@ from quorate.values.versions.losers import without_losers
 
 ExpiryReply = Callable[[ExpiryResult | Failure], None]
 
-TOO_LATE: Final = "the ring changed while the TTL was being changed, and no time was left to begin again"
+TOO_LATE: Final = "the ring changed while the TTL was being changed, and no time was left to retry"
 
 
 class ExpiryOperation:
@@ -151,7 +151,10 @@ class ExpiryOperation:
         plan = plan_put(node.peers, placement, strict) if as_hint else plan_record(node.peers, placement, strict, kept)
         lacking = plan.lacks(bucket.needed(bucket.w, placement))
         if lacking > 0:
-            message = f"a change of the TTL needs {bucket.w} nodes and {bucket.w - lacking} can be reached"
+            message = (
+                f"changing the TTL needs {bucket.w} nodes, but only {bucket.w - lacking} can be reached. Check "
+                "`quorate status`"
+            )
             reply(node.load.put_failed(node.peers.failure("unavailable", message, plan.unusable)))
             return
         result = PutResult(context_of(record), len(without_losers(record.siblings)))

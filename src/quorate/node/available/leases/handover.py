@@ -34,7 +34,9 @@ from quorate.values.requests import OriginNode
 PREPARES_MAX: Final = 3
 """The most prepares for one request. If its data has changed after each, it fails and takes nothing."""
 
-_NO_ORIGIN: Final = Failure("unavailable", "the client's node did not answer the key's coordinator; nothing was taken")
+_NO_ORIGIN: Final = Failure(
+    "unavailable", "the client's node did not answer the key's coordinator, and nothing was removed; try again"
+)
 
 _Taking = tuple[tuple[Outcome, ...], Take]
 """The outcomes of a request, and the versions that it removes."""

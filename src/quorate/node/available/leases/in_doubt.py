@@ -33,7 +33,7 @@ _COMPLETION_MS: Final = 500
 _TWO_PLANS_VERSIONS: Final = 6
 """Two membership changes take at least this many ring versions. If the ring has advanced that far, this node may have
 missed one of the key's replica sets."""
-_LEFT: Final = Failure("unknown", "the client has left, and the key may or may not be deleted")
+_LEFT: Final = Failure("unknown", "the client has disconnected, and the key may or may not have been deleted")
 
 HasLeft = Callable[[], bool]
 """Returns True once the client no longer waits for its reply."""

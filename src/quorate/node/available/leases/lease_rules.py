@@ -23,7 +23,10 @@ from quorate.values.elements.elements import COUNTER
 from quorate.values.leased_writes import may_read_and_reset, needs_lease, takes_data
 from quorate.values.requests import PutRequest
 
-_NO_MAJORITY: Final = "an edit of a string in an lww bucket needs a majority of its replicas, and nothing was written"
+_NO_MAJORITY: Final = (
+    "editing a string in an lww bucket needs a majority of its replicas, and nothing was written. Check `quorate "
+    "status`"
+)
 
 Refusal = tuple[list[WaitingRequest], Failure]
 """The requests to drop from a write, and their error."""

@@ -71,7 +71,9 @@ KEPT_MS: Final = 60_000
 LOCKS_MAX: Final = 10_000
 ASK_AGAIN_MS: Final = 5
 
-_BUSY: Final = Failure("overloaded", "other clients are moving this key, or too many keys", [], 10)
+_BUSY: Final = Failure(
+    "overloaded", "another client is moving this key, or too many moves are in progress; try again", [], 10
+)
 _LAPSED: Final = Failure("caller", LOCK_LAPSED)
 _WAIT: Final = PutResult(EMPTY_CONTEXT, 0, (None,), done=False)
 _YES: Final = PutResult(EMPTY_CONTEXT, 0, (1,))

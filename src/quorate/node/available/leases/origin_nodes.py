@@ -33,8 +33,10 @@ from quorate.values.elements.elements import score_in
 from quorate.values.leased_writes import takes_data
 from quorate.values.requests import OriginNode, PutRequest
 
-_NOT_PREPARED: Final = "the command could not be completed in time, and nothing was taken"
-_UNRESOLVED: Final = Failure("unknown", "the replicas could not tell whether another client has taken the same data")
+_NOT_PREPARED: Final = "the command timed out, and nothing was removed; try again"
+_UNRESOLVED: Final = Failure(
+    "unknown", "the replicas could not determine whether another client received the same data"
+)
 
 
 log = logging.getLogger(__name__)

@@ -41,14 +41,18 @@ itself may have been paused."""
 CONNECTING_MS: Final = 600
 """A restarted node waits this long for its peers before it continues without a lease."""
 
-_BUSY: Final = Failure("overloaded", "another node is writing or moving this key, and nothing was written", [], 10)
-_TOO_SLOW: Final = Failure("unavailable", "too few replicas of this key answered in time, and nothing was written")
+_BUSY: Final = Failure(
+    "overloaded", "another node is writing or moving this key, and nothing was written; try again", [], 10
+)
+_TOO_SLOW: Final = Failure(
+    "unavailable", "too few replicas of this key answered in time, and nothing was written; try again"
+)
 OVERTAKEN: Final = Failure(
-    "unknown", "the write is stored, but took so long that another node may have written the key without it"
+    "unknown", "the write is stored, but took so long that another node may have written the key without seeing it"
 )
 _NOT_TAKEN: Final = (
-    "two clients could take the same data. Nothing was taken: try again later, or read the data and remove it with "
-    "DEL, SREM or ZREM"
+    "two clients could receive the same data. Nothing was removed: try again later, or read the data and remove it "
+    "with DEL, SREM or ZREM"
 )
 _NOT_RESET: Final = (
     "two clients could count the same increments. Nothing was written: try again later, or reset the counter with "

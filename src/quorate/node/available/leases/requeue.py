@@ -30,7 +30,7 @@ _PART_MEMBERS: Final = 1_000
 """The most members in one record. A larger one would hold up the event loop."""
 _ATTEMPT_MS: Final = 2_000
 _RETRY_MS: Final = 200
-_NOT_STORED: Final = Failure("unknown", "no majority of the key's replicas has confirmed the write")
+_NOT_STORED: Final = Failure("unknown", "the write was not confirmed by a majority of the key's replicas")
 
 
 class Requeuer:

@@ -64,11 +64,11 @@ from quorate.values.leased_writes import is_of_move, needs_lease
 from quorate.values.pages.selections import LongSelection
 from quorate.values.plain.results import written_context
 
-_BROKEN: Final = "an internal error has ended the write; the log has more"
-_NOT_KEPT: Final = "this node cannot store what the others hold"
-_NOT_SPREAD: Final = "too few replicas have stored the earlier writes of this key in time, and nothing was written"
-_RING_CHANGED: Final = "the ring changed while the key was being read, and no time was left to begin again"
-_STORED: Final = "the write is stored, and could not be compared with what other replicas hold"
+_BROKEN: Final = "internal error during the write; see the node's log for details"
+_NOT_KEPT: Final = "this node cannot store the other replicas' version of the key"
+_NOT_SPREAD: Final = "too few replicas stored this key's earlier writes in time, and nothing was written; try again"
+_RING_CHANGED: Final = "the ring changed while the key was being read, and no time was left to retry"
+_STORED: Final = "the write is stored, but could not be compared with the other replicas' versions; read the key"
 
 
 class ElementOperation(PendingWrite):

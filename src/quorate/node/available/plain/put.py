@@ -184,9 +184,9 @@ class ExtendedPut(PutOperation):
         return not self.placement.sides and certain > len(self.placement.write_replicas) - self.tally.needed
 
     def _unknown(self) -> Failure:
-        text = "the write is stored; only nodes that are out of reach know whether it has replaced what was there"
+        text = "the write is stored, but unreachable nodes may hold an older value that it has not replaced"
         if self._regions_awaited or self._regions_missed:
-            text = "the write is stored in this region, and other regions get it when they can be reached"
+            text = "the write is stored in this region, and reaches the other regions when they reconnect"
         return self.node.peers.failure("unknown", text, self.tally.failed)
 
     def _why_no_restart(self, bucket: BucketView) -> str:

@@ -31,8 +31,10 @@ from quorate.values.pages.layout import roots_of
 from quorate.values.requests import PutRequest
 from quorate.values.versions.contexts import join_contexts
 
-_TOO_LATE: Final = "the write is stored, and there was no time left to replace what was there"
-_NOT_FETCHED: Final = "the write is stored, and the collection that it replaces could not be fetched from the replicas"
+_TOO_LATE: Final = "the write is stored, but timed out before it replaced the older values; read the key"
+_NOT_FETCHED: Final = (
+    "the write is stored, but the collection that it replaces could not be fetched from the replicas; read the key"
+)
 
 
 class PlainPut(Put):
@@ -106,7 +108,7 @@ def begin_second_round(
 ) -> None:
     def or_unknown(result: PutResult | Failure) -> None:
         if isinstance(result, Failure) and result.kind != "unknown":
-            text = f"the write is stored, and may not have replaced what was there: {result.message}"
+            text = f"the write is stored, but may not have replaced the older values: {result.message}"
             result = Failure("unknown", text, result.missing)
         reply(result)
 

@@ -17,7 +17,8 @@ from quorate.values.expiry.strings import resolve_expiry
 from quorate.values.requests import PutRequest
 
 _WOULD_REVIVE: Final = (
-    "the bucket's conflicts are changing, and one more sibling would bring back expired data of this key; retry later"
+    "the bucket's conflicts setting is changing, and one more sibling would bring back expired data of this key; "
+    "retry later"
 )
 
 

@@ -38,7 +38,7 @@ from quorate.values.versions.attempts import name_of_put
 from quorate.values.versions.contexts import context_of
 from quorate.values.versions.retention import may_have_dropped
 
-_NOT_LOOKED_UP: Final = "an earlier attempt may have been done, and could not be looked up; retry later"
+_NOT_LOOKED_UP: Final = "an earlier attempt may have been done, but could not be looked up; retry later"
 _INTERRUPTED: Final = Failure(
     "unknown", "an earlier attempt may have been done, and the search for it was interrupted; retry later"
 )
@@ -71,7 +71,7 @@ async def catch_up(node: NodeContext, put: Put, request: PutRequest) -> int | Fa
             for body in bodies:
                 node.storage.merge(key, body, bucket, no_waiter, None)
     except (StorageError, PeerError) as error:
-        return Failure("unknown", f"{_NOT_LOOKED_UP}: this node cannot store what the others hold: {error}")
+        return Failure("unknown", f"{_NOT_LOOKED_UP}: this node cannot store the other replicas' version: {error}")
     silent = [member for _, members in found for member in members]
     if silent and not optional:
         return node.peers.failure("unknown", _NOT_LOOKED_UP, silent)

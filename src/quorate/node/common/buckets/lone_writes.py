@@ -129,7 +129,9 @@ class LoneWrites(Component):
         for one in waiting:
             left_ms = int(one.ends_ms - self._clock.monotonic_ms())
             if left_ms <= 0:
-                one.reply(node.load.put_failed(Failure("unavailable", "the time ran out before the write began")))
+                one.reply(
+                    node.load.put_failed(Failure("unavailable", "the write timed out before it began; try again"))
+                )
             elif one.is_forwarded:
                 node.put(one.request, one.reply, left_ms, one.caught_up)
             else:

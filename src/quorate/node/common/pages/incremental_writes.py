@@ -32,7 +32,7 @@ _TOO_LATE: Final = Failure(
     "unavailable", "the write could not be prepared in time; change fewer members in one command"
 )
 _NOT_SELECTED: Final = Failure("overloaded", BEING_SELECTED, [], 100)
-_BROKEN: Final = Failure("unavailable", "an internal error has ended the write; the log has more")
+_BROKEN: Final = Failure("unavailable", "internal error during the write; see the node's log for details")
 
 _Then = Callable[[Failure | None], None]
 

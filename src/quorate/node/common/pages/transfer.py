@@ -42,7 +42,9 @@ from quorate.values.pages.selections import LongSelection
 
 log: Final = logging.getLogger(__name__)
 
-_GONE: Final = Failure("unavailable", "no replica has sent a part of the collection; it may have changed meanwhile")
+_GONE: Final = Failure(
+    "unavailable", "no replica sent the missing part of the collection, which may have changed in the meantime"
+)
 _PATIENT_MISSES: Final = 3
 """Once a read has met missing pages this many times, it also prefetches others, twice as many each time."""
 _PATIENT_DISK_MISSES: Final = 16

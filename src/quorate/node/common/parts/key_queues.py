@@ -18,9 +18,11 @@ from quorate.values.requests import PutRequest
 
 _PATCHES_MAX: Final = 32
 """The most APPENDs and SETRANGEs in one operation. Each copies the whole string, and blocks the event loop."""
-_BUSY: Final = "too many writes of this key are waiting for each other"
-_TOO_LATE: Final = "the request has waited too long behind others of its key, whose replicas are busy or do not answer"
-_SLOW: Final = "the write was begun, and was not acknowledged in time, so it may or may not last"
+_BUSY: Final = "too many writes are queued for this key"
+_TOO_LATE: Final = (
+    "the request timed out behind other requests for the same key, whose replicas are busy or not responding"
+)
+_SLOW: Final = "the write was sent but not acknowledged in time, so it may or may not take effect"
 
 
 class WaitingRequest:

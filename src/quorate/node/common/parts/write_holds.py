@@ -23,8 +23,8 @@ HOLDS_MAX: Final = 64
 WAITING_MAX: Final = 1_024
 WAITING_BYTES_MAX: Final = 64 * MIB
 WAIT_MS_MAX: Final = 20_000
-_HELD: Final = Failure("unavailable", "a backup is being restored; try again when it is loaded", [], 1_000)
-_BEHIND: Final = Failure("overloaded", "this node's disk is behind with its writes", [], 100)
+_HELD: Final = Failure("unavailable", "a backup is being restored; try again when the restore has finished", [], 1_000)
+_BEHIND: Final = Failure("overloaded", "this node's disk cannot keep up with the writes", [], 100)
 _DISK: Final = b":"
 """The key in `WriteHolds.until_ms` for the hold caused by a slow disk. No bucket can have this name."""
 

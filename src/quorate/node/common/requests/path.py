@@ -60,7 +60,7 @@ class Path(Coordinator):
             regions = dict.fromkeys([view.region_of.get(number, own) for number in placement.read_replicas])
             if own not in regions:
                 names = " and ".join(map(shown_region, regions))
-                why = f"this key is stored in {names}, and no replica there can be reached"
+                why = f"this key is stored in {names}, where no replica can be reached. Check `quorate status`"
                 return self.peers.failure("unavailable", why, list(placement.read_replicas))
         refusal = super()._refusal_as_fallback(put)
         if refusal is None and not put.bucket.serialised and self.live_buckets.has_ended(put.request.bucket):

@@ -46,7 +46,7 @@ def others_of(node: NodeContext, live_buckets: LiveBuckets, commit: PutRequest) 
     view, found = node.view, {}
     for put in puts:
         if not are_possible(put.changes):
-            raise CallerError("a commit has changes that no node makes")
+            raise CallerError("a commit contains invalid changes")
         key = storage_key(node.place(view.bucket(put.bucket), put.bucket, put.key)[0], put.bucket, put.key)
         found[key] = live_buckets.with_own_context(put) if view.has_bucket_epochs else put
     return found

@@ -19,7 +19,7 @@ from quorate.values.pages.layout import may_be_paged
 from quorate.values.registers.register_types import Ballot
 from quorate.values.registers.registers import ROUND_MAX
 
-UNCONFIRMED_PUT: Final = Failure("unknown", "this node could not store the write that the leader has made for it")
+UNCONFIRMED_PUT: Final = Failure("unknown", "this node could not store the write that the leader made for it")
 UNCONFIRMED_GET: Final = Failure("unavailable", "this node could not confirm the leader's answer")
 """These take the place of an early reply (`leader`) that does not hold. The request is then repeated."""
 

@@ -32,9 +32,11 @@ PREPARE_MS: Final = 100.0
 """How often a takeover asks the voters that have not answered."""
 TAKEOVER_MS: Final = 5_000.0
 """A takeover for which no request waits is given up after this long. The largest tail should have arrived by then."""
-_NO_ANSWER: Final = "no majority of the replicas has answered in time"
-_NOT_EVERYWHERE: Final = "conflicts is being changed, and not every replica has answered in time"
-_FATE_UNKNOWN: Final = "the leader of the key's replicas has changed during the write"
+_NO_ANSWER: Final = "a majority of the key's replicas did not answer in time"
+_NOT_EVERYWHERE: Final = (
+    "the bucket's conflicts setting is changing, so every replica is needed, but some did not answer in time"
+)
+_FATE_UNKNOWN: Final = "the key's leader changed during the write"
 
 
 class Group:

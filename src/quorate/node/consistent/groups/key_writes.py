@@ -69,7 +69,7 @@ class KeyWrite:
             return False
         self.changes_pending = value.pending != pending_of(held.register)
         if (self.changes_pending or trace) and node.storage.registers.frozen:
-            raise Overloaded("a transaction on this key waits for a backup to begin", 100)
+            raise Overloaded("a transaction on this key is paused until a backup has started; try again", 100)
         self._register, body = encoded(node.view, self.key, self._base, value, value.record, ballot, trace)
         if is_too_large(body, value):
             raise CallerError(TOO_LARGE)

@@ -230,7 +230,7 @@ class NotificationService:
 
         def done(answers: Answers) -> None:
             if missing := [one for one in asked if one not in answers and (member or self._peers.usable(one))]:
-                reply(self._peers.failure("unavailable", "a node did not report on its clients; try again", missing))
+                reply(self._peers.failure("unavailable", "a node did not report its subscribers; try again", missing))
             else:
                 reply([word for _, answer in sorted(answers.items()) for word in answer.words])
 

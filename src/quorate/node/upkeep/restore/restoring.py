@@ -82,7 +82,9 @@ class Restoring(Component):
 
     def begin(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
         if known_epoch > first_epoch(self._ports.clock.wall_ms(), 0) + EPOCHS_AHEAD_MAX:
-            problem = "this node's clock is more than a year behind that of the cluster that was backed up: set it"
+            problem = (
+                "this node's clock is more than a year behind that of the cluster that was backed up. Correct the clock"
+            )
             reply(Failure("caller", problem))
         elif refusal := self._refusal():
             reply(refusal)
@@ -164,7 +166,10 @@ class Restoring(Component):
         if any(map(table.is_retired, buckets.values())):
             return Failure("caller", NOT_STAGED)
         if any(map(table.is_closed, buckets.values())):
-            return Failure("unavailable", "the ring is being changed; restore again")
+            return Failure(
+                "unavailable",
+                "members or buckets are being changed; restore again when `quorate transfers` shows no change",
+            )
         if read_only := [one for one in buckets.values() if self._view.bucket(one).read_only and table.is_live(one)]:
             return Failure("caller", is_read_only(bucket_name(read_only[0])))
         try:
@@ -177,7 +182,9 @@ class Restoring(Component):
             return Failure("caller", f"a record of the backup cannot be read: {error}")
         sent = writes if source is None else await self._mergeable(writes, source, now_ms)
         if sent is None:
-            return Failure("unavailable", "the present keys cannot be read; see `quorate status`, and restore again")
+            return Failure(
+                "unavailable", "the cluster's current keys cannot be read; see `quorate status`, and restore again"
+            )
         if not await self._drop_revived(sent, now_ms):
             return Failure("unavailable", "the expired members of a large collection cannot be left out; restore again")
         return await self._send(writes, sent)
@@ -354,7 +361,7 @@ class Restoring(Component):
 
     def _refusal(self) -> Failure | None:
         reason = self._read_only_mode.reason or ("" if self._view.serves else "it is starting")
-        return Failure("unavailable", f"this node does not accept writes now: {reason}") if reason else None
+        return Failure("unavailable", f"this node is not accepting writes: {reason}") if reason else None
 
 
 def _readable(body: bytes) -> Record | None:

@@ -130,7 +130,7 @@ class Sweep(Component):
                     self._due.set_timer(copy.key, times[first - 1])
             except (msgspec.DecodeError, IndexError):
                 self._ports.count("records_unreadable")
-                log.error("a stored record is whole and cannot be read (key %r)", copy.key)
+                log.error("a stored record has a valid checksum, but cannot be decoded (key %r)", copy.key)
         return due
 
     async def _collect(self, due: list[tuple[Copy, Record]]) -> None:

@@ -40,8 +40,8 @@ def test_a_candidate_is_noted_and_told_where_it_stands() -> None:
         ({"name": "x" * 261}, "malformed"),
         ({"host": "x" * 261}, "malformed"),
         ({"software": "x" * 261}, "malformed"),
-        ({"weight": 0}, "weight is from 1"),
-        ({"weight": 1_001}, "weight is from 1"),
+        ({"weight": 0}, "weight must be from 1"),
+        ({"weight": 1_001}, "weight must be from 1"),
         ({"peer_address": "nowhere"}, "address"),
         ({"client_address": "127.0.0.1:99999"}, "address"),
         ({"http_address": ""}, "address"),
@@ -103,7 +103,7 @@ def test_a_minority_gives_no_identity_back() -> None:
     cluster.world.run(5_000)
     reply = ask_for_a_place(cluster, "n3")
     assert (reply.refused, reply.returns_as) == ("", "")
-    assert "2 of the 4 other members of the cluster can be reached" in reply.waits_for
+    assert "2 of the 4 other members can be reached" in reply.waits_for
     assert "quorate force --lost n3 --lost n4 --lost n5" in reply.waits_for
 
 
@@ -134,7 +134,7 @@ def test_a_node_that_was_removed_is_refused_for_ever() -> None:
     cluster.until_steady()
     assert "was removed" in ask(cluster, candidacy(4)).refused
     assert "was removed" in ask(cluster, candidacy(4, name="other")).refused
-    assert "no node called 'n4' waits" in refusal(cluster, MembershipChange("join", "n4"))
+    assert "no node named 'n4' is waiting" in refusal(cluster, MembershipChange("join", "n4"))
     assert ask(cluster, candidacy(8, name="n4")).refused == "", "its name is free again"
 
 
@@ -145,7 +145,7 @@ def test_who_falls_silent_is_forgotten() -> None:
     assert waiting(cluster) == ["n7"]
     cluster.world.run(200)
     assert waiting(cluster) == []
-    assert "candidates: none" in refusal(cluster, MembershipChange("join", "n7"))
+    assert "waiting nodes: none" in refusal(cluster, MembershipChange("join", "n7"))
 
 
 def test_of_too_many_the_one_that_was_silent_for_longest_makes_room() -> None:
@@ -163,7 +163,7 @@ def test_of_two_with_one_name_the_id_says_which() -> None:
     cluster = MembershipCluster(3)
     ask(cluster, candidacy(7))
     ask(cluster, candidacy(8, name="n7"))
-    assert "2 candidates are called 'n7'" in refusal(cluster, MembershipChange("join", "n7"))
+    assert "2 waiting nodes are named 'n7'" in refusal(cluster, MembershipChange("join", "n7"))
     assert cluster.plan(1, MembershipChange("join", f"{8:032x}"))["kind"] == "join"
 
 
@@ -171,7 +171,7 @@ def test_a_wish_for_somebody_who_is_not_there_says_what_to_do() -> None:
     cluster = MembershipCluster(3)
     message = refusal(cluster, MembershipChange("join", "n9"))
     assert "quorate start --name n9" in message and "127.0.0.1:7601" in message
-    assert "no member is called 'n9'. Members: n1, n2, n3" in refusal(cluster, MembershipChange("leave", "n9"))
+    assert "no member is named 'n9'. Members: n1, n2, n3" in refusal(cluster, MembershipChange("leave", "n9"))
 
 
 @pytest.mark.parametrize(("partitions", "warns"), [(16, True), (32, False)])

@@ -203,10 +203,10 @@ def test_a_plan_that_is_read_by_already_can_only_go_forward() -> None:
     cluster.until_stage(Stage.READ_NEW)
     number = next(number for number in cluster.running() if cluster.stage(number) == Stage.READ_NEW)
     refused = cluster.abort(number)
-    assert isinstance(refused, Failure) and "only go forward" in refused.message
+    assert isinstance(refused, Failure) and "can no longer be aborted" in refused.message
     cluster.check_all()
     nothing = cluster.abort(1)
-    assert isinstance(nothing, Failure) and "no plan is under way" in nothing.message
+    assert isinstance(nothing, Failure) and "no plan is in progress" in nothing.message
 
 
 def test_nothing_is_done_by_looking_at_a_plan() -> None:

@@ -97,7 +97,7 @@ def test_what_makes_no_sense_is_refused() -> None:
     for lost, reason in (
         (["n1"], "Run the command on another node"),
         ([], "name the members"),
-        (["n9"], "no member is called 'n9'"),
+        (["n9"], "no member is named 'n9'"),
     ):
         refused = force(cluster, 1, lost)
         assert isinstance(refused, Failure) and refused.kind == "caller" and reason in refused.message

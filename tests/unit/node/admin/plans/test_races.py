@@ -31,7 +31,7 @@ def test_of_two_plans_at_once_the_second_is_refused_while_the_first_is_under_way
     done = [number for number, result in results.items() if isinstance(result, Admin)]
     assert len(done) == 1
     (refused,) = (result for result in results.values() if isinstance(result, Failure))
-    assert refused.kind == "caller" and f"plan {plans[done[0]]} is under way" in refused.message
+    assert refused.kind == "caller" and f"plan {plans[done[0]]} is in progress" in refused.message
     cluster.until_steady()
     cluster.check_all()
     gone = {1: 3, 2: 4}[done[0]]
@@ -48,7 +48,7 @@ def test_a_plan_that_was_committed_twice_happens_once() -> None:
     cluster.run_until(lambda: len(results) == 2, "both are answered")
     assert sum(isinstance(result, Admin) for result in results) >= 1
     for result in results:
-        assert isinstance(result, Admin) or "under way" in result.message or "begun already" in result.message
+        assert isinstance(result, Admin) or "in progress" in result.message or "already started" in result.message
     cluster.until_steady()
     assert cluster.ring_now().version == 4
     assert [gone.number for gone in cluster.ring_now().departed] == [4]
@@ -247,4 +247,4 @@ def test_a_change_that_was_decided_and_changed_again_is_not_made_once_more(monke
     cluster.run_until(lambda: len(answers) == 2, "both are answered")
     cluster.world.run(10_000)
     assert [node.bucket_properties(b"b").ttl for node in cluster.nodes.values()] == [8, 8, 8]
-    assert isinstance(answers[1], Failure) and "changed again since" in answers[1].message, answers[1]
+    assert isinstance(answers[1], Failure) and "aborted or overridden" in answers[1].message, answers[1]

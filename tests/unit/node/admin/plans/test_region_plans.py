@@ -160,7 +160,7 @@ def test_one_of_three_nodes_of_a_region_does_not_just_leave() -> None:
 def test_a_new_node_without_a_region_is_refused_where_all_have_one() -> None:
     cluster = MembershipCluster(3, regions=["eu"])
     ring, quorums = cluster.ring_now(), cluster.nodes[1].view.quorums
-    with pytest.raises(CallerError, match=r"Start it again with --region \(there are: eu\)"):
+    with pytest.raises(CallerError, match=r"Start it again with --region \(regions: eu\)"):
         plan_join(ring, [member(4)], quorums)
     with pytest.raises(CallerError, match="only 2 would remain in eu"):
         plan_replace(ring, [2], [msgspec.structs.replace(member(4), region="us")], quorums)
@@ -176,9 +176,9 @@ def test_a_region_that_had_no_name_gets_one_and_keeps_its_data_where_it_is() -> 
     cluster.begin(1, MembershipChange("rename", by="eu"))
     cluster.until_steady()
     assert owners_by_region(cluster.ring_now()) == {"eu": ring.owners}
-    with pytest.raises(CallerError, match="called 'eu' already"):
+    with pytest.raises(CallerError, match="named 'eu' already exists"):
         plan_rename(begun, "eu", "eu", cluster.nodes[1].view.quorums)
-    with pytest.raises(CallerError, match="have a region already, and keep it: eu"):
+    with pytest.raises(CallerError, match="already have a region, which cannot be changed: eu"):
         plan_rename(begun, "", "us", cluster.nodes[1].view.quorums)
 
 

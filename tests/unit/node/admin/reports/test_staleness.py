@@ -167,7 +167,7 @@ def test_what_is_long_ago_does_not_count() -> None:
 def test_a_fenced_node_says_why_it_tells_nothing() -> None:
     cluster = measured_cluster()
     cluster.nodes[1].on_disk_failed(StorageError("the disk is gone"))
-    assert ask(cluster)["reason"] == "this node takes no writes: the disk is gone"
+    assert ask(cluster)["reason"] == "this node is not accepting writes: the disk is gone"
     assert ask(cluster, node=2)["ready"] is False, "and others are not held up"
 
 

@@ -288,7 +288,7 @@ def test_many_small_writes_of_one_event_reach_the_limit() -> None:
     write = ElementWrite(None, actor=1 << 48, time=1, now_ms=1)
     for begin in range(0, ELEMENTS_MAX, 20_000):
         write.apply(tuple([add(b"%d" % number) for number in range(begin, begin + 20_000)]))
-    with pytest.raises(CallerError, match=f"this one would have {ELEMENTS_MAX + 1} and"):
+    with pytest.raises(CallerError, match=f"this one would have {ELEMENTS_MAX + 1} members and"):
         write.apply((add(b"one more"),))
     assert write.apply((add(b"0"),)) == [UNCHANGED]
     assert write.apply((remove(b"0"), add(b"one more"))) == [1, ADDED]
@@ -333,5 +333,5 @@ def test_a_record_of_a_peer_has_its_elements_in_order(places: list[tuple[bytes, 
     if valid:
         assert record_of_peer(encode_record(record)) == record
     else:
-        with pytest.raises(PeerError, match="do not fit its clock"):
+        with pytest.raises(PeerError, match="do not match its clock"):
             record_of_peer(encode_record(record))

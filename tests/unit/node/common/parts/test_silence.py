@@ -87,7 +87,7 @@ def test_the_status_says_why_and_probes_ask() -> None:
     detector.judge_silence({2: 30.0}, 1_000.0)
     view = detector.view(2, 1_000.0)
     assert view.state == "up"
-    assert "says nothing" in view.reason
+    assert "has stopped responding" in view.reason
     assert detector.due_probes(1_000.0) == [2]
 
 

@@ -29,7 +29,7 @@ def cluster(connection: RespConnection, arguments: list[bytes]) -> None:
     tell = _SUBCOMMANDS.get(name)
     if tell is None:
         shown = arguments[1][:32].decode("latin-1")
-        raise CallerError(f"'CLUSTER {shown}' is not supported: members are managed by the command quorate")
+        raise CallerError(f"'CLUSTER {shown}' is not supported. Use the quorate command to manage nodes")
     if len(arguments) != 2:
         raise CallerError(f"wrong number of arguments for 'cluster|{name.decode().lower()}' command")
     connection.reply(replies.encode(tell(connection, connection.server.topology.view()), connection.resp3))

@@ -46,7 +46,11 @@ async def _sentinel(call: Call, arguments: list[bytes]) -> bytes:
         case [b"REPLICAS" | b"SLAVES", _]:
             found = []
         case [b"CKQUORUM", _]:
-            return replies.error("NOQUORUM", "no ready node can be reached") if sentinel.is_down else replies.OK
+            return (
+                replies.error("NOQUORUM", "no ready node can be reached. Check `quorate status`")
+                if sentinel.is_down
+                else replies.OK
+            )
         case _:
             raise CallerError(_USAGE)
     return replies.encode(found, call.resp3)

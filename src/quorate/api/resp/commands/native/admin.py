@@ -106,7 +106,7 @@ def _properties(connection: RespConnection, bucket: bytes, arguments: list[bytes
     for argument in arguments:
         name, equals, value = argument.decode(errors="replace").partition("=")
         if not equals:
-            raise CallerError(f"'{name[:32]}' is no property=value, such as n=3")
+            raise CallerError(f"expected property=value, such as n=3; got '{name[:32]}'")
         if name in changes:
             raise CallerError(f"property '{name[:32]}' is given twice")
         changes[name] = value

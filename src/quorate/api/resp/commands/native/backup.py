@@ -107,13 +107,13 @@ def _source(word: bytes) -> Source:
 
 def _backups(connection: Requester) -> Backups:
     if connection.server.backups is None:
-        raise CallerError("this node keeps its data in memory, so there is nothing to copy; use `quorate export`")
+        raise CallerError("this node keeps its data in memory, so it has no files to back up; use `quorate export`")
     return connection.server.backups
 
 
 def _path(folder: bytes) -> str:
     if not 1 <= len(folder) <= PATH_BYTES_MAX or b"\0" in folder:
-        raise CallerError(f"a folder's path has 1 to {PATH_BYTES_MAX} bytes")
+        raise CallerError(f"the folder's path must have 1 to {PATH_BYTES_MAX} bytes")
     return folder.decode(errors="surrogateescape")
 
 
@@ -131,7 +131,7 @@ def _store_rows(connection: RespConnection, arguments: list[bytes]) -> None:
     members = store.ring().members
     is_whole = all(store.reachable(one.number) and one.region == members[0].region for one in members)
     if not is_whole:
-        raise CallerError("blocks need one region and all members; use KV.PUT")
+        raise CallerError("loading in blocks needs a single region, with all members up; use KV.PUT")
     rows = decode_rows(LOADED_ROWS, arguments[6])
     types = {one: content_type(one) for one in dict.fromkeys([row[2] for row in rows])}
     if any(map(is_typed, types.values())):

@@ -61,7 +61,9 @@ _COUNTS: Final = {
     b"KEYS": (0, 1),
     b"ROWS": (0, 1),
 }
-_ENDED: Final = Failure("unavailable", "this node has no such snapshot: it has ended, or the node has restarted")
+_ENDED: Final = Failure(
+    "unavailable", "this node has no such snapshot: it has ended, or the node has restarted. Open a new one"
+)
 
 
 async def get_part(call: Call, arguments: list[bytes]) -> bytes:
@@ -103,7 +105,7 @@ async def put_part(call: Call, arguments: list[bytes]) -> bytes:
 def _first_context(token: bytes) -> Context:
     context = decode_context(token)
     if not context.time:
-        raise CallerError("CTX must be the context that KV.PUT has returned for the first part")
+        raise CallerError("CTX must be the context that KV.PUT returned for the first part")
     return context
 
 
@@ -156,7 +158,7 @@ async def _current_rows(call: Call, bucket: bytes, start: str) -> bytes:
 
 async def _read(call: Call, snapshot: Snapshot, bucket: bytes, start: bytes, lifetimes: bool) -> bytes:
     if len(start) == 1 or len(start) > KEY_BYTES_MAX + 3:
-        raise CallerError("the cursor is not from an earlier page. Start again without it")
+        raise CallerError("the cursor did not come from an earlier page. Start again without it")
     found, reached = await snapshots.rows(call, snapshot, bucket, (int.from_bytes(start[:2], "big"), start[2:]))
     after = b"" if reached is None else reached[0].to_bytes(2, "big") + reached[1]
     return _encoded_rows(after, found, lifetimes)

@@ -183,7 +183,7 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
 def with_exact_expiry(request: PutRequest, options: dict[bytes, Any], now_ms: int) -> PutRequest:
     """Apply the option PXAT to `request`. Raises `CallerError`."""
     if b"TTL" in options:
-        raise CallerError("syntax error: options TTL and PXAT exclude each other")
+        raise CallerError("syntax error: options TTL and PXAT cannot be combined")
     return expiring_at(request, options[b"PXAT"], now_ms)
 
 
@@ -268,14 +268,14 @@ def _condition(connection: RespConnection, bucket: bytes, options: dict[bytes, A
         seen: Context | None = options.get(b"CTX")
         return (ALWAYS if seen is None else condition_of_context(connection.store, bucket, seen)), seen
     if b"CTX" in options:
-        raise CallerError("give CTX or IF, and not both: IF also says what the write replaces")
+        raise CallerError("give either CTX or IF, not both: IF already selects the versions to replace")
     name = text.upper()
     if name in (b"ABSENT", b"PRESENT"):
         return IF_ABSENT if name == b"ABSENT" else IF_PRESENT, None
     try:
         return IF_UNCHANGED, decode_context(text)
     except CallerError as error:
-        raise CallerError(f"IF is followed by ABSENT, PRESENT or a context: {error}") from None
+        raise CallerError(f"expected ABSENT, PRESENT or a context after IF: {error}") from None
 
 
 def _ttl_ms(text: bytes) -> int:

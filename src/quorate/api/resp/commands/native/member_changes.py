@@ -35,7 +35,7 @@ def kv_plan(connection: RespConnection, arguments: list[bytes]) -> None:
 def kv_commit(connection: RespConnection, arguments: list[bytes]) -> None:
     plan_id = arguments[1]
     if not plan_id.isalnum() or len(plan_id) > PLAN_ID_BYTES_MAX:
-        raise CallerError("a plan is named by the id that KV.PLAN gave")
+        raise CallerError("invalid plan id. Pass the id that KV.PLAN returned")
     change = _change(arguments[2])
     connection.store.commit(change, plan_id.decode(), connection.pending_reply().tell)
 
@@ -51,7 +51,7 @@ def kv_force(connection: RespConnection, arguments: list[bytes]) -> None:
     """
     lost = _decoded(list[str], arguments[1], LOST_BYTES_MAX, 'the lost members, such as ["n1", "n2"],')
     if not lost:
-        raise CallerError("KV.FORCE has to be told which members are lost")
+        raise CallerError("KV.FORCE needs the names of the lost members")
     for name in lost:
         _check_name(name, "a lost member")
     options, remedy = arguments[2:], NO_REMEDY
@@ -88,16 +88,16 @@ def _change(body: bytes) -> MembershipChange:
 
 def _decoded(kind: type[T], body: bytes, bytes_max: int, what: str) -> T:
     if len(body) > bytes_max:
-        raise CallerError(f"{what} has at most {bytes_max} bytes; this has {len(body)}")
+        raise CallerError(f"{what} must have at most {bytes_max} bytes, but has {len(body)}")
     try:
         return msgspec.json.decode(body, type=kind)
     except (ValueError, RecursionError) as error:
-        raise CallerError(f"{what} is given as JSON: {error}") from None
+        raise CallerError(f"{what} must be valid JSON: {error}") from None
 
 
 def _check_name(name: str, what: str) -> None:
     if not 1 <= len(name.encode(errors="surrogatepass")) <= NAME_BYTES_MAX:
-        raise CallerError(f"{what} has to be the name or the id of a node, of 1 to {NAME_BYTES_MAX} bytes")
+        raise CallerError(f"{what} must be a node's name or id, of 1 to {NAME_BYTES_MAX} bytes")
 
 
 COMMANDS = [

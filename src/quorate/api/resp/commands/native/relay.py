@@ -27,7 +27,7 @@ def kv_relay(connection: RespConnection, arguments: list[bytes]) -> None:
     """KV.RELAY member command argument … runs the command on that member, and returns its reply."""
     relay = connection.server.relay
     if relay is None:
-        raise CallerError("this server has no other members")
+        raise CallerError("this node has no other members to relay to")
     if max(map(len, arguments)) > RELAYED_WORD_BYTES_MAX:
         raise CallerError(f"a relayed argument has at most {RELAYED_WORD_BYTES_MAX} bytes")
     pending = connection.pending_reply()

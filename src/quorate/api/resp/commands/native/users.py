@@ -46,18 +46,18 @@ def _access_key(connection: RespConnection, name: str) -> dict[str, str]:
     logins = connection.server.logins
     user = logins.users.get(name)
     if user is None or not user.passwords or not logins.cluster_secrets:
-        raise CallerError(f"only users that `quorate user set` has added have access keys, and '{name}' is none")
+        raise CallerError(f"'{name}' has no access key. Only users that were added with `quorate user set` have one")
     key = access_key(user.passwords[-1], logins.cluster_secrets[-1])
     return {"user": name, "access_key_id": key.id, "secret_access_key": key.secret}
 
 
 def _change(body: bytes) -> UserChange:
     if len(body) > CHANGE_BYTES_MAX:
-        raise CallerError(f"a change of a user has at most {CHANGE_BYTES_MAX} bytes; this has {len(body)}")
+        raise CallerError(f"the user's description must have at most {CHANGE_BYTES_MAX} bytes, but has {len(body)}")
     try:
         return _decode_change(body)
     except (ValueError, RecursionError) as error:
-        raise CallerError(f'a change of a user is JSON, such as {{"write": ["carts*"]}}: {error}') from None
+        raise CallerError(f'the user\'s description must be JSON, such as {{"write": ["carts*"]}}: {error}') from None
 
 
 def _hash(text: bytes) -> PasswordHash:
@@ -67,12 +67,12 @@ def _hash(text: bytes) -> PasswordHash:
         salt, digest = map(bytes.fromhex, numbers)
         return msgspec.convert({"kind": kind, "salt": salt, "digest": digest}, PasswordHash)
     except ValueError:
-        raise CallerError("a password is given as its hash, which `quorate user` makes") from None
+        raise CallerError("expected a password hash, not a password. Use `quorate user` to set passwords") from None
 
 
 def acl(connection: RespConnection, arguments: list[bytes]) -> None:
     if arguments[1].upper() != b"WHOAMI" or len(arguments) != 2:
-        raise CallerError("ACL has only WHOAMI here; `quorate user` shows and changes users")
+        raise CallerError("only ACL WHOAMI is supported. Use `quorate user` to manage users")
     connection.reply(replies.bulk(connection.account.name.encode()))
 
 

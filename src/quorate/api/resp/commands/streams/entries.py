@@ -84,7 +84,7 @@ async def xadd(call: Call, arguments: list[bytes]) -> bytes:
 
     added, more = await access.update(call, key, add)
     if more and trim is not None:
-        call.progress = "the entry was added, and the stream is not fully trimmed"
+        call.progress = "the entry was added, but trimming the stream did not finish"
         await access.remove_in_steps(call, key, lambda stream: entries.trim(stream, trim))
     return replies.null(call.resp3) if added is None else id_reply(added)
 

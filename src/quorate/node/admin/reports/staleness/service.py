@@ -59,7 +59,7 @@ class Staleness(Component):
             reply(Failure("caller", str(error)))
             return
         if len(self._waiting) >= STALENESS_WAITING_MAX:
-            text = "too many questions about staleness wait already"
+            text = "too many staleness estimates are already queued; try again later"
             reply(Failure("overloaded", text, retry_after_ms=STALENESS_KEPT_MS))
             return
         self._waiting.append((bucket, reply))
@@ -121,14 +121,14 @@ class Staleness(Component):
         otherwise the reason why there is no estimate."""
         groups = self._groups(view)
         if not groups:
-            return "this node is a replica of no key of such a bucket; ask another node"
+            return "this node is not a replica of any key of this bucket; use another node"
         peers = sorted({peer for group in groups for peer in group})
         measured = self._peers.latencies.measured(self._ports.clock.monotonic_ms(), peers)
         if groups[0] and measured.write_count < STALENESS_SAMPLES_MIN:
             return f"not enough measurements yet ({measured.write_count} of {STALENESS_SAMPLES_MIN})"
         commits = await self._time_commits(view.synced)
         if not commits:
-            return f"this node takes no writes: {self._read_only_mode.reason}"
+            return f"this node is not accepting writes: {self._read_only_mode.reason}"
         links = links_of(measured, peers)
         linked = [[links[peer] for peer in group] for group in groups]
         trials = Trials(lambda chance: commits[int(chance * len(commits))], linked, self._ports.rng.random)
