@@ -25,7 +25,7 @@ SAMPLE = 200
 
 
 class Users:
-    """Enter it to let them begin, leave it to let them finish what they are doing."""
+    """A context manager: the users start on entry, and finish their current requests on exit."""
 
     def __init__(self, addresses: Sequence[str], bucket: str = "orders", timeout_ms: int = PATIENT_TIMEOUT_MS) -> None:
         self._addresses = addresses
@@ -50,13 +50,13 @@ class Users:
         assert not self._thread.is_alive(), "a user never got an answer"
 
     def wait_for(self, writes: int) -> None:
-        """Wait until so many more writes have been acknowledged; fails if one is not."""
+        """Wait for this many more acknowledged writes. Fails if a write is not acknowledged."""
         enough = self.served(writes)
         assert self.failures == []
         assert enough, f"{writes} writes did not come about"
 
     def served(self, writes: int) -> bool:
-        """Wait until so many more writes have been acknowledged, or one has failed."""
+        """Wait for this many more acknowledged writes, or until one fails."""
         with self._lock:
             target = len(self.written) + writes
             self._lock.wait_for(lambda: len(self.written) >= target or bool(self.failures), PATIENCE_S)
@@ -111,7 +111,7 @@ class Repeated:
             thread.join(EVENT_TIMEOUT_S)
 
     def go_on(self) -> None:
-        """Wait until each has done ten more, or one has failed."""
+        """Wait until each function has run ten more times, or one has failed."""
         before = list(self._done)
         eventually(
             "all go on",
@@ -129,7 +129,7 @@ class Repeated:
 
 
 def live_through(cluster: Cluster, bucket: str, trouble: Callable[[Users], None]) -> None:
-    """Let users work before, during and after `trouble`, which mends what it breaks; then check what they were told."""
+    """Run the users before, during and after `trouble`, which undoes its own fault. Then check their replies."""
     with Users(cluster.addresses, bucket) as users:
         users.wait_for(100)
         trouble(users)

@@ -33,7 +33,7 @@ class Authority:
         path.write_bytes(certificate.public_bytes(Encoding.PEM))
 
     def issue(self, path: Path, *hosts: str, expires_in_s: float = DAY_S) -> int:
-        """Replace the file `path` by a new certificate for these hosts, with its key; gives its serial number."""
+        """Replace the file `path` with a new certificate and key for these hosts. Returns its serial number."""
         key = generate_private_key(SECP256R1())
         certificate = (
             self._builder(_named("node"), key, expires_in_s)
@@ -48,7 +48,7 @@ class Authority:
         return certificate.serial_number
 
     def context(self) -> ssl.SSLContext:
-        """Of a client that trusts this CA only."""
+        """Return the TLS context of a client that trusts only this CA."""
         return ssl.create_default_context(cafile=self.path)
 
     def _builder(

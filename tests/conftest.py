@@ -103,7 +103,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 def pipe() -> tuple[BinaryIO, BinaryIO]:
-    """Its ends, for reading and for writing."""
+    """Return the read and write ends of a pipe."""
     reading, writing = os.pipe()
     return os.fdopen(reading, "rb"), os.fdopen(writing, "wb")
 
@@ -166,14 +166,14 @@ class NodeProcess:
         return self.wait_until_gone()
 
     def stop(self) -> None:
-        """SIGSTOP: it is there, and does nothing."""
+        """Pause the process with SIGSTOP."""
         self.running_process().send_signal(signal.SIGSTOP)
 
     def cont(self) -> None:
         self.running_process().send_signal(signal.SIGCONT)
 
     def close(self) -> None:
-        """End it however it stands."""
+        """End the process, whatever its state."""
         if self._process is not None and self._process.poll() is None:
             self._process.send_signal(signal.SIGKILL)
         if self._process is not None:
@@ -244,7 +244,7 @@ class Cluster:
         return [member.client_address for member in self.members]
 
     def start(self) -> None:
-        """Start every node that does not run, and wait until all are connected with all."""
+        """Start every stopped node, and wait until all are connected with each other."""
         for node in self._nodes.values():
             node.start()
         self.wait_ready(*self._nodes)
@@ -365,13 +365,13 @@ def clusters(path: Path) -> Iterator[MakeCluster]:
 
 @pytest.fixture(autouse=True)
 def seeded(request: pytest.FixtureRequest) -> None:
-    """Servers in the test's own process draw their pauses from `random`. With a seed, such a test always runs alike."""
+    """Seed `random`, from which in-process servers draw their pauses, so that such tests are repeatable."""
     random.seed(None if request.node.get_closest_marker("integration") else request.node.nodeid)
 
 
 @pytest.fixture(autouse=True)
 def signals_stay() -> Iterator[None]:
-    """Whoever takes signals gives them back: processes that later tests fork would have the same handlers."""
+    """Check that a test restores its signal handlers, which processes forked by later tests would inherit."""
     stopping = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
     before = [signal.getsignal(number) for number in stopping]
     yield
@@ -386,7 +386,7 @@ def make_cluster(tmp_path: Path) -> Iterator[MakeCluster]:
 
 @pytest.fixture
 def cluster(make_cluster: MakeCluster) -> Cluster:
-    """A running cluster of three nodes, for one test, which may do to it what it likes."""
+    """A running cluster of three nodes for one test, which may change or break it."""
     return make_cluster()
 
 

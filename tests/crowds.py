@@ -15,7 +15,7 @@ VALUE = b"v" * 65_536
 
 @pytest.fixture
 def many_files_here() -> Iterator[None]:
-    """This process needs a file for each connection that it makes."""
+    """Raise this process's limit of open files, because each of its connections needs one."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 12 * FILES_MAX), hard))
     yield

@@ -20,7 +20,7 @@ DELAYED_MESSAGES_MAX = 65_536
 
 class Faults(Protocol):
     def delay_ms(self, member: int, message: PeerMessage) -> float | None:
-        """How long to hold `message` for `member` back: 0 not at all, None for ever (it is lost)."""
+        """Return how long to delay `message` for `member`: 0 for no delay, None to drop it."""
         ...
 
 

@@ -26,7 +26,7 @@ BLOCKS_MAX = 4
 
 
 def locked_blocks() -> Iterator[tuple[int, BinaryIO]]:
-    """Blocks that no other test process holds, in any order: the first port, and the lock, which ends when closed."""
+    """Yield blocks of ports that no other test process holds, each as its first port and the lock that reserves it."""
     bases = list(BASE_PORTS)
     random.shuffle(bases)
     for base in bases:

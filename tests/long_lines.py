@@ -1,4 +1,4 @@
-"""Long lines on loopback, for tests: what goes in at one end comes out at the other some time later, both ways.
+"""Links with a delay on loopback: data that enters one end leaves the other later, in both directions.
 
 The connection itself is made without delay, for the kernel does that. So a client learns the distance from the replies
 only, as behind any proxy. `quorate_testing.trials.switch` delays every packet, and needs root.
@@ -40,7 +40,7 @@ class _End(asyncio.Protocol):
             self._transport.close()
 
     def _later(self, data: bytes) -> None:
-        """Hand `data` on when its time has come; nothing: close the other end."""
+        """Forward `data` when its delay has passed. Empty data closes the other end."""
         self._late.append(data)
         self._late_bytes += len(data)
         if self._late_bytes > WAITING_BYTES_MAX and self._transport is not None:

@@ -17,7 +17,7 @@ SECRET = b"a long and random cluster secret"
 
 
 def credentials(*secrets: bytes) -> Credentials:
-    """Of a member that accepts these secrets, each with a membership key."""
+    """Return the credentials of a member that accepts these secrets, each with a membership key."""
     secrets = secrets or (SECRET,)
     return Credentials(secrets, tuple(b"the key beside " + secret for secret in secrets))
 
@@ -99,7 +99,7 @@ class ManualTime:
 
 
 class RecordingHandler:
-    """Keeps everything that it is told, in order; `react` may answer, `wake` hears that something came."""
+    """Records all events in order. `react` may answer them, and `wake` is called for each."""
 
     def __init__(self) -> None:
         self.events: list[tuple[str, int]] = []
@@ -167,5 +167,5 @@ class RecordingHandler:
         answered(self.answers)
 
     def connections_of(self, member: int) -> list[str]:
-        """What was told about the connection with `member`, without messages."""
+        """Return the recorded connection events of `member`, without messages."""
         return [event for event, number in self.events if number == member and event != "message"]

@@ -1,4 +1,4 @@
-"""Asking a cluster whether it has settled: who sees whom, which hints still wait, whether all replicas are the same.
+"""Waits for a cluster to settle: nodes are connected, hints are delivered, and all replicas are equal.
 
 Settling has no event that a client could wait for, so these ask again and again; the bound is there for failures only.
 """
@@ -17,7 +17,7 @@ _ASK_AGAIN_S = 0.1
 
 
 def eventually(what: str, holds: Callable[[], bool]) -> None:
-    """Wait until `holds()`; fails if it does not come about."""
+    """Wait until `holds()` is true, and fail after a time limit."""
     until = time.monotonic() + SETTLE_TIMEOUT_S
     while not holds():
         assert time.monotonic() < until, f"it did not come about that {what}"
@@ -36,7 +36,8 @@ def wait_for_all(link: Link, *, names: Iterable[str]) -> None:
 
 
 def wait_until_hints_are_home(link: Link) -> None:
-    """And until their homes know that there are no more: before that they say that they are being filled."""
+    """Wait until all hints are delivered, and the replicas know that. Until then, they report that they are being
+    filled."""
 
     def home() -> bool:
         status = link.document("KV.STATUS")

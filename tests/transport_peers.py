@@ -1,4 +1,4 @@
-"""Transports on real sockets, for the tests of the peer port: with a handler that records, and peers spoken by hand.
+"""Transports on real sockets for the tests of the peer port, with a recording handler and scripted peers.
 
 A test waits for what a handler is told or a log says, never for time to pass.
 """
@@ -29,7 +29,7 @@ TLS = make_tls()
 
 
 class Peer:
-    """A transport with a handler that records, and the means to wait for what it is told."""
+    """A transport with a recording handler, and methods to wait for its events."""
 
     def __init__(self, number: int, members: list[Member], **changes: Any) -> None:
         self.handler = RecordingHandler()
@@ -88,7 +88,7 @@ def members(count: int = 2) -> list[Member]:
 
 @asynccontextmanager
 async def started(*peers: Peer) -> AsyncIterator[LogLines]:
-    """Start them, stop them at the end, and see that no exception has escaped into the loop meanwhile."""
+    """Start the transports, stop them at the end, and check that no exception has escaped into the loop."""
     lines, log, escaped = LogLines(), logging.getLogger("quorate.peer"), []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: escaped.append(context))
     log.addHandler(lines)
@@ -107,7 +107,7 @@ async def started(*peers: Peer) -> AsyncIterator[LogLines]:
 
 
 class RawPeer:
-    """Member `number`, spoken by hand over a socket."""
+    """Member `number`, scripted directly on a socket."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, number: int) -> None:
         self.reader, self.writer = reader, writer
@@ -136,7 +136,7 @@ class RawPeer:
         self.writer.write(frame_header(len(body), time.monotonic() * 1000) + body)
 
     async def shake_hands(self) -> None:
-        """To the end, or until the other side closes the connection."""
+        """Complete the handshake, or continue until the other side closes the connection."""
         body = self.handshake.start(channel_of(self.writer.transport))
         while body is not None:
             self.write(body)

@@ -1,4 +1,4 @@
-"""An engine that lies: a memory engine with the failures of real machines, for the tests.
+"""A memory engine with the failures of real machines, for tests.
 
 It keeps what was synced apart from what was not. Each batch that is not yet synced has an undo entry; power loss undoes
 a suffix of them, which is exactly what a torn log leaves behind: a prefix of the batches, never a part of one. A killed

@@ -1,4 +1,4 @@
-"""Headless Chromium on the dashboard of a node, and what must hold after everything it did."""
+"""Drives the dashboard of a node in headless Chromium, and checks the page's conduct afterwards."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Page:
         self.origin = origin
 
     def open(self, view: str = "overview") -> None:
-        """Open it anew, with nothing left of what was before."""
+        """Open the page again, without any earlier state."""
         self.driver.get("about:blank")
         for kind in ("browser", "performance"):
             self.driver.get_log(kind)
@@ -66,18 +66,18 @@ class Page:
         return self.driver.find_elements(By.CSS_SELECTOR, selector)
 
     def text(self, element_id: str) -> str:
-        """Its text, also while the page replaces it."""
+        """Return the element's text, even while the page replaces the element."""
         return str(
             self.driver.execute_script("return document.getElementById(arguments[0])?.textContent ?? ''", element_id)
         )
 
     def texts(self, selector: str) -> list[str]:
-        """Those of all elements that are there at one moment: asked one by one, they could be replaced meanwhile."""
+        """Return the texts of all matching elements in one step, because the page may replace them between queries."""
         script = "return [...document.querySelectorAll(arguments[0])].map((element) => element.textContent)"
         return [str(text) for text in self.driver.execute_script(script, selector)]
 
     def click(self, element_id: str) -> None:
-        """Click it, as soon as it is there and can be clicked."""
+        """Click the element as soon as it exists and is clickable."""
 
         def clicked() -> bool:
             try:
@@ -136,7 +136,8 @@ class Page:
         self.driver.execute_cdp_cmd("Emulation.setEmulatedMedia", media)
 
     def check_conduct(self, errors_of: tuple[str, ...] = ()) -> None:
-        """No error on the console but those whose text has one of `errors_of`, and no request to anybody else."""
+        """Check that the console has only errors that match `errors_of`, and that the page has contacted no other
+        host."""
         complaints = [
             line["message"] for line in self.driver.get_log("browser") if line["level"] in ("SEVERE", "WARNING")
         ]

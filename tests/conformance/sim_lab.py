@@ -10,7 +10,7 @@ from quorate_testing.sim.random_streams import Streams
 
 
 class SimLab:
-    """A disk, and one process after the other on it."""
+    """A simulated disk, on which one process runs after another."""
 
     kind = "sim"
 

@@ -1,4 +1,4 @@
-"""One suite for every engine: what the port promises, in memory, on unreliable and simulated disks, and on RocksDB."""
+"""Every storage engine keeps the port's contract: in memory, on unreliable and simulated disks, and on RocksDB."""
 
 from __future__ import annotations
 
@@ -136,8 +136,8 @@ def test_spaces_are_separate_and_a_batch_spans_them(lab: Lab) -> None:
     assert [engine.get(space, b"k") for space in Space] == [b"DATA", None, b"HINTS"]
 
 
-def test_a_scan_ends_where_it_was_told_even_if_its_caller_has_forgotten_the_end(lab: Lab) -> None:
-    """RocksDB keeps a pointer to the bound, not a copy: bytes that nobody holds are soon something else."""
+def test_a_scan_stops_at_its_end_key_even_if_the_caller_has_dropped_that_object(lab: Lab) -> None:
+    """RocksDB keeps a pointer to the bound, not a copy, so freed bytes would soon hold other data."""
     engine = lab.open()
     keys = [bytes([letter]) * 20 for letter in b"abcdef"]
     engine.write([(Space.DATA, key, b"x") for key in keys])
@@ -162,7 +162,7 @@ def test_scan_is_ordered_and_keeps_its_bounds(lab: Lab) -> None:
     assert [key for key, _ in engine.scan(Space.DATA, b"\x00", END, reverse=True)] == sorted(keys, reverse=True)
 
 
-def test_scan_shows_the_moment_it_began(lab: Lab) -> None:
+def test_scan_reads_a_snapshot_from_its_start(lab: Lab) -> None:
     engine = lab.open()
     before = [(b"%04d" % number, b"old") for number in range(500)]
     engine.write([(Space.DATA, key, value) for key, value in before])
@@ -175,7 +175,7 @@ def test_scan_shows_the_moment_it_began(lab: Lab) -> None:
     assert len(contents(engine)) == 251
 
 
-def test_a_pin_shows_its_moment_in_every_scan(lab: Lab) -> None:
+def test_every_scan_of_a_pin_reads_the_pinned_snapshot(lab: Lab) -> None:
     engine = lab.open()
     before = [(b"%04d" % number, b"old") for number in range(500)]
     engine.write([(Space.DATA, key, value) for key, value in before])
@@ -188,7 +188,7 @@ def test_a_pin_shows_its_moment_in_every_scan(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("lab", KINDS, indirect=True)  # The simulated disk has no asyncio loop.
-def test_sync_answers_on_the_loop_later_and_in_order(lab: Lab) -> None:
+def test_sync_callbacks_run_later_on_the_loop_and_in_order(lab: Lab) -> None:
     engine = lab.open()
     engine.write([(Space.DATA, b"k", b"v")])
     answers: list[tuple[int, StorageError | None, int]] = []
@@ -206,7 +206,7 @@ def test_sync_answers_on_the_loop_later_and_in_order(lab: Lab) -> None:
     assert answers == [(number, None, threading.get_ident()) for number in range(100)]
 
 
-def test_free_fraction_is_a_share(lab: Lab) -> None:
+def test_free_fraction_is_between_0_and_1(lab: Lab) -> None:
     engine = lab.open()
     assert 0.0 <= engine.free_fraction() <= 1.0
 
@@ -263,7 +263,7 @@ STEPS = st.lists(
 @settings(max_examples=25, deadline=None)
 @given(steps=STEPS)
 def test_engines_behave_like_dictionaries(kind: str, steps: list[tuple[str, object]]) -> None:
-    """The brute-force twin: a dictionary per space, and sorting."""
+    """The reference model is a sorted dictionary for each space."""
     with TemporaryDirectory(dir=MEMORY_DISK if MEMORY_DISK.is_dir() else None) as directory:
         lab = Lab(kind, Path(directory))
         try:

@@ -1,4 +1,4 @@
-"""What the runtime ports promise, checked on the system's adapters over asyncio's loop and over uvloop's.
+"""The system's runtime adapters keep the ports' contract, on asyncio's loop and on uvloop's.
 
 No test measures how long something took; they compare orders, and deadlines with the clock.
 """
@@ -23,7 +23,7 @@ LOOPS: dict[str, Callable[[], asyncio.AbstractEventLoop]] = {
 
 
 class LoopRunner:
-    """A loop, a scheduler on it, and what its callbacks noted."""
+    """An event loop with a scheduler, and a record of the callbacks that have run."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
@@ -85,7 +85,7 @@ def test_random_draws_stay_in_their_bounds_and_differ() -> None:
     assert [SystemRng().random() for _ in range(3)] != [SystemRng().random() for _ in range(3)]
 
 
-def test_soon_is_later_and_in_order(turns: LoopRunner) -> None:
+def test_soon_runs_callbacks_later_and_in_order(turns: LoopRunner) -> None:
     for number in range(5):
         turns.scheduler.call_soon(turns.note(number))
     assert turns.notes == []
@@ -104,7 +104,7 @@ def test_timers_run_by_deadline(turns: LoopRunner, monkeypatch: pytest.MonkeyPat
 
 
 def test_equal_deadlines_run_in_the_order_they_were_made(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Enough of them that a heap which compares deadlines alone would mix them up."""
+    """There are enough timers that a heap which compares only deadlines would reorder them."""
     freeze(monkeypatch)
     for number in range(200):
         turns.scheduler.call_later(2, turns.note(number))
@@ -143,7 +143,7 @@ def test_a_cancelled_timer_does_not_run(turns: LoopRunner) -> None:
     assert turns.scheduler.pending() == 0
 
 
-def test_timers_of_one_wake_up_can_cancel_each_other(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timers_that_are_due_together_can_cancel_each_other(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
     freeze(monkeypatch)
     turns.scheduler.call_later(1, lambda: [timer.cancel() for timer in turns.later])
     turns.later = [turns.scheduler.call_later(1, turns.note("cancelled")) for _ in range(3)]
@@ -180,7 +180,7 @@ def test_a_timer_that_renews_itself_does_not_hold_the_loop(turns: LoopRunner, mo
     turns.run_until_noted("others run")
 
 
-def test_a_negative_delay_is_none(turns: LoopRunner) -> None:
+def test_a_negative_delay_counts_as_zero(turns: LoopRunner) -> None:
     turns.scheduler.call_later(-1000, turns.note("ran"))
     assert turns.notes == []
     turns.run_until_noted("ran")
@@ -206,7 +206,7 @@ def test_an_earlier_timer_overtakes_a_later_one(turns: LoopRunner) -> None:
 
 
 def test_nothing_runs_after_close(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Neither what was scheduled, nor what is scheduled later, nor what threads deliver."""
+    """This covers callbacks scheduled before and after the close, and those that threads deliver."""
     freeze(monkeypatch)
     scheduler = turns.scheduler
     for schedule in (scheduler.call_soon, scheduler.deliver, lambda callback: scheduler.call_later(0, callback)):

@@ -1,4 +1,4 @@
-"""What every adapter of the `Transport` port promises. One suite; a factory per adapter.
+"""Every adapter of the `Transport` port keeps its contract. Each adapter has a factory for this suite.
 
 A `Network` gives each member a transport and a handler that records, and can let things happen until a condition holds.
 The suite assumes a network without faults: what a transport may do to messages under faults is its own tests' matter.
@@ -177,7 +177,7 @@ def test_nothing_is_sent_without_a_connection(network: Network) -> None:
     assert received(network, 1) == [(2, reply(8))] and received(network, 2) == []
 
 
-def test_messages_arrive_in_order_whole_and_from_whom_they_are(network: Network) -> None:
+def test_messages_arrive_complete_in_order_and_with_their_sender(network: Network) -> None:
     transports = connect(network, 1, 2, 3)
     sent: list[PeerMessage] = [
         Write(1, 900, 3, b"bucket:key", bytes(range(256)) * 40, 1),
@@ -211,7 +211,7 @@ def test_both_directions_work_and_a_handler_may_answer_at_once(network: Network)
     network.run_until(lambda: len(received(network, 1)) + len(received(network, 2)) == rounds + 1)
 
 
-def test_a_handler_may_send_when_it_hears_of_the_connection(network: Network) -> None:
+def test_a_handler_may_send_from_its_connection_callback(network: Network) -> None:
     first = network.start(1)
     network.handlers[1].on_connect = lambda member: first.send(member, reply(5)) and None
     network.start(2)
@@ -219,7 +219,7 @@ def test_a_handler_may_send_when_it_hears_of_the_connection(network: Network) ->
     assert received(network, 2) == [(1, reply(5))]
 
 
-def test_a_message_has_an_age(network: Network) -> None:
+def test_a_received_message_reports_its_age(network: Network) -> None:
     transports = connect(network, 1, 2)
     for number in range(10):
         transports[2].send(1, reply(number))
@@ -227,7 +227,7 @@ def test_a_message_has_an_age(network: Network) -> None:
     assert all(0.0 <= age_ms < WAIT_SECONDS * 1000 for age_ms in network.handlers[1].ages_ms)
 
 
-def test_a_value_of_megabytes_travels(network: Network) -> None:
+def test_a_value_of_several_megabytes_is_delivered(network: Network) -> None:
     transports = connect(network, 1, 2)
     large = Write(1, 1000, 1, b"key", b"v" * 9 * MIB, 0)
     assert transports[1].send(2, large) and transports[1].send(2, reply(1))
@@ -235,7 +235,7 @@ def test_a_value_of_megabytes_travels(network: Network) -> None:
     assert [message for _, message in received(network, 2)] == [large, reply(1)]
 
 
-def test_a_message_that_fits_in_no_frame_is_refused_and_harms_nothing(network: Network) -> None:
+def test_an_oversized_message_is_refused_and_the_connection_survives(network: Network) -> None:
     transports = connect(network, 1, 2)
     assert transports[1].send(2, Write(1, 1000, 1, b"key", bytes(FRAME_BYTES_MAX), 0)) is False
     assert transports[1].send(2, reply(1))
@@ -243,7 +243,7 @@ def test_a_message_that_fits_in_no_frame_is_refused_and_harms_nothing(network: N
     assert received(network, 2) == [(1, reply(1))]
 
 
-def test_a_handler_that_fails_costs_nobody_else_a_message(network: Network) -> None:
+def test_a_failing_handler_does_not_lose_other_messages(network: Network) -> None:
     transports = connect(network, 1, 2)
 
     def fail(member: int, message: PeerMessage) -> None:
@@ -256,7 +256,7 @@ def test_a_handler_that_fails_costs_nobody_else_a_message(network: Network) -> N
     assert transports[1].connected(2) and transports[2].connected(1)
 
 
-def test_it_is_known_when_a_peer_was_last_heard(network: Network) -> None:
+def test_the_time_of_a_peers_last_message_is_recorded(network: Network) -> None:
     transports = {number: network.start(number) for number in (1, 2)}
     assert transports[1].heard_ms(3) == -inf
     network.run_until(lambda: transports[1].connected(2) and transports[2].connected(1))
@@ -328,7 +328,7 @@ def test_nothing_is_delivered_after_the_sender_was_removed(network: Network) -> 
     assert network.handlers[1].events == [("connected", 2), ("message", 2), ("disconnected", 2)]
 
 
-def test_a_member_that_the_other_does_not_know_is_not_connected(network: Network) -> None:
+def test_a_member_that_the_other_side_does_not_know_cannot_connect(network: Network) -> None:
     """Membership is decided by the ring of each side, not by who dials."""
     first, third = network.start(1, knows=[1, 3]), network.start(3)
     second = network.start(2)

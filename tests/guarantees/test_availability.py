@@ -39,7 +39,8 @@ def percentile(latencies: list[float], share: float) -> float:
 def load(
     cluster: SmallCluster, coordinators: list[int], rounds: int, replicas_only: bool = False
 ) -> tuple[list[float], int]:
-    """Gets and puts, one a millisecond in turn over keys and coordinators; (latencies, failures)."""
+    """Send a get or put each millisecond, rotating over keys and coordinators. Returns the latencies and the
+    failures."""
     latencies: list[float] = []
     failures = 0
 
@@ -65,7 +66,7 @@ def load(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("delay_ms", [100, 400])
-def test_p99_stays_within_three_times_healthy_and_hardly_anything_fails(delay_ms: int) -> None:
+def test_p99_stays_within_three_times_normal_and_few_requests_fail(delay_ms: int) -> None:
     cluster = SmallCluster(size=5)
     slow, *others = 5, 1, 2, 3, 4
     healthy, _ = load(cluster, others, 2_000)
@@ -88,7 +89,7 @@ def test_p99_stays_within_three_times_healthy_and_hardly_anything_fails(delay_ms
 
 
 @pytest.mark.slow
-def test_nobody_waits_long_for_a_node_that_stops_not_even_in_the_first_second() -> None:
+def test_no_request_waits_long_for_a_stopped_node_even_in_the_first_second() -> None:
     cluster = SmallCluster(size=5)
     stopped, *others = 5, 1, 2, 3, 4
     load(cluster, others, 2_000)
@@ -187,7 +188,7 @@ def _shed(cluster: SmallCluster) -> None:
 
 
 @pytest.mark.extended
-def test_what_a_coordinator_sheds_is_not_handed_to_all_the_others() -> None:
+def test_requests_that_a_coordinator_sheds_are_not_forwarded_to_all_other_nodes() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     for home in write_replicas:
@@ -220,7 +221,7 @@ def test_a_full_hint_store_refuses_once_and_the_put_goes_nowhere_else() -> None:
 
 
 @pytest.mark.extended
-def test_a_node_above_its_limit_sheds_at_once_and_takes_requests_again_afterwards() -> None:
+def test_an_overloaded_node_sheds_immediately_and_recovers_afterwards() -> None:
     cluster = SmallCluster(options=NodeOptions(in_flight_requests_max=64))
     cluster.delay_ms = {2: 40, 3: 40}
     begin_ms = cluster.world.now_ms
@@ -312,8 +313,9 @@ def test_all_keys_stay_available_if_the_newcomer_and_another_member_die(stage: S
     check_all_available(cluster, keys)
 
 
-def test_a_dead_newcomer_keeps_nobody_from_taking_the_plan_back() -> None:
-    """It has no vote before it is read: three that are left of six are a majority (`metadata.voters`)."""
+def test_a_dead_newcomer_does_not_prevent_aborting_the_plan() -> None:
+    """The newcomer has no vote until it serves reads, so three remaining nodes of six are a majority
+    (`metadata.voters`)."""
     cluster, _ = joining(Stage.READ_OLD)
     for number in (NEWCOMER, 4, 5):
         cluster.kill(number)
@@ -358,7 +360,7 @@ class Busy(MembershipCluster):
         self.seen[place] = self.seen.get(place, 0) + 1
 
     def step_of_join(self) -> None:
-        """One event; and requests, if it was one of the join, or too few are under way."""
+        """Run one event. Send requests if it belonged to the join, or if too few are in flight."""
         steps, versions = self.steps_taken, self.versions()
         self.world.step()
         if steps != self.steps_taken or versions != self.versions():
@@ -390,7 +392,7 @@ class Busy(MembershipCluster):
 
 
 @pytest.mark.extended
-def test_every_request_at_every_step_of_a_join_is_done() -> None:
+def test_every_request_succeeds_at_every_step_of_a_join() -> None:
     cluster = Busy()
     cluster.stock()
     cluster.wait_to_join(FOURTH)

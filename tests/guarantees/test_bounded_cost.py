@@ -52,7 +52,7 @@ def listed(cluster: SmallCluster, node: int, cursor: str) -> KeysPage | Failure:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("dead", [DELETED, EXPIRED], ids=["deleted", "expired"])
-def test_one_key_is_found_among_thousands_that_are_gone(dead: Record) -> None:
+def test_one_key_is_found_among_thousands_of_deleted_ones(dead: Record) -> None:
     cluster = SmallCluster()
     for number in cluster.nodes:
         for index in range(DEAD):
@@ -64,7 +64,7 @@ def test_one_key_is_found_among_thousands_that_are_gone(dead: Record) -> None:
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_pages_end_in_time_whatever_lies_between_two_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pages_finish_in_time_however_many_deleted_keys_lie_between_two_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scanner, "LISTED_RECORDS_MAX", 3)
     monkeypatch.setattr(listing, "LIST_PAGE_MS", 20)
     cluster = SmallCluster()
@@ -76,8 +76,8 @@ def test_pages_end_in_time_whatever_lies_between_two_keys(monkeypatch: pytest.Mo
     assert [] in found, "a page may be empty, and not the last"
 
 
-def test_a_page_that_cannot_go_on_gives_what_it_has() -> None:
-    """Three nodes of six are away, and with them all replicas of some partitions; the page after says so."""
+def test_a_page_that_cannot_continue_returns_its_keys_so_far() -> None:
+    """Three of six nodes are down, including all replicas of some partitions. The next page reports that."""
     cluster = SmallCluster(6)
     for index in range(200):
         cluster.put(1, b"k%d" % index, b"v")
@@ -109,7 +109,7 @@ LARGE = b"v" * (8 * MIB - 10)
 
 
 def fill(cluster: SmallCluster, node: int, **more: int) -> int:
-    """Put values beside each other until one is refused: how many were taken."""
+    """Add siblings until one is refused, and return how many were accepted."""
     for count in range(100):
         result = cluster.put(node, b"k", b"%d %d" % (node, count) + LARGE, EMPTY_CONTEXT, **more)
         if isinstance(result, Failure):
@@ -131,7 +131,7 @@ def test_a_put_that_makes_the_record_too_large_is_refused_with_advice_that_works
 
 
 @pytest.mark.slow
-def test_what_nodes_that_were_apart_have_made_together_travels_and_can_be_merged() -> None:
+def test_an_oversized_record_merged_after_a_partition_can_be_replicated_and_resolved() -> None:
     cluster = SmallCluster()
     for one, other in ((1, 2), (1, 3), (2, 3)):
         cluster.cut(one, other)
@@ -193,7 +193,7 @@ def test_a_value_above_a_lowered_limit_is_still_read_and_repaired() -> None:
     assert len(set(cluster.bodies(b"k"))) == 1
 
 
-def test_an_exchange_moves_what_is_above_the_limit_and_above_its_own_measure_both_ways() -> None:
+def test_an_exchange_moves_oversized_records_in_both_directions() -> None:
     """Stored sizes above a lowered limit, and one record alone larger than what an answer usually carries."""
     sizes = {b"small": 5, b"medium": 1_000, b"large": 3 * EXCHANGE_BYTES_MAX}
     for holder, other in ((1, 2), (2, 1)):
@@ -208,7 +208,7 @@ def test_an_exchange_moves_what_is_above_the_limit_and_above_its_own_measure_bot
         assert cluster.values(other, b"large 2", r=2) == [b"v" * sizes[b"large"]]
 
 
-def test_a_record_that_fits_in_no_frame_holds_up_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_record_too_large_for_a_frame_does_not_block_other_records(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(exchange_module, "EXCHANGE_RECORD_BYTES_MAX", 5_000)
     monkeypatch.setattr(exchange_responder, "EXCHANGE_RECORD_BYTES_MAX", 5_000)
     for holder in (1, 2):

@@ -77,7 +77,7 @@ def test_a_removal_leaves_the_version_of_an_item_that_only_the_other_side_holds(
     assert cluster.everywhere("HGET b:k eggs") == b"2"
 
 
-def test_of_removals_that_share_a_write_only_those_that_miss_are_refused() -> None:
+def test_of_batched_removals_only_those_without_a_target_are_refused() -> None:
     cluster = Split(5, "siblings")
     cluster.do(1, "HSET b:k milk 1")
     cluster.split(0)
@@ -134,7 +134,7 @@ def _beside_a_write_with_a_context(cluster: Split, context: Context | None) -> N
 
 @pytest.mark.every_case
 @pytest.mark.parametrize(("context", "left"), [(None, []), (EMPTY_CONTEXT, [b"old"])], ids=["blind", "context"])
-def test_only_a_put_without_a_context_takes_its_siblings_along_for_good(context: Context | None, left) -> None:
+def test_only_a_put_without_a_context_expires_its_siblings_with_it(context: Context | None, left) -> None:
     cluster = Split(5, "siblings", options=OPTIONS)
     _beside_a_write_with_a_context(cluster, context)
     cluster.world.run(3_000)
@@ -145,7 +145,7 @@ def test_only_a_put_without_a_context_takes_its_siblings_along_for_good(context:
     assert any(cluster.bodies(KEY)) == bool(left)
 
 
-def test_persist_saves_the_siblings_of_a_put_that_no_replica_saw() -> None:
+def test_persist_keeps_the_siblings_of_a_put_that_reached_no_replica() -> None:
     cluster = Split(5, "siblings")
     _beside_a_write_with_a_context(cluster, None)
     assert cluster.do(1, "PERSIST b:k") == 1

@@ -106,7 +106,7 @@ def test_a_strict_put_needs_no_third_replica_while_the_others_catch_up() -> None
     assert call(cluster, "SET", f"b:{cluster.key}", "v", node=first) == b"OK"
 
 
-def test_a_strict_increment_that_waits_in_vain_is_not_done() -> None:
+def test_a_strict_increment_that_times_out_waiting_is_not_applied() -> None:
     cluster = Returning(strict=True)
     cluster.leave()
     cluster.come_back_slowly(2_000)
@@ -142,7 +142,7 @@ def test_batched_reads_and_feeds_wait_too() -> None:
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("command", [("GET",), ("KV.DEL",)], ids=lambda words: words[0])
-def test_a_request_that_has_waited_covers_the_write_that_was_on_its_way(command: tuple[str]) -> None:
+def test_a_request_that_has_waited_sees_the_write_that_was_in_flight(command: tuple[str]) -> None:
     cluster = Returning()
     cluster.leave()
     name = f"b:{cluster.key}"
@@ -193,7 +193,7 @@ def _with_two_nodes_down(conflicts: str) -> tuple[Returning, int, list[str]]:
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-def test_a_partial_query_offers_what_the_reachable_replicas_have(conflicts: str) -> None:
+def test_a_partial_query_returns_the_results_of_the_reachable_replicas(conflicts: str) -> None:
     cluster, node, readable = _with_two_nodes_down(conflicts)
     assert str(call(cluster, "KV.QUERY", "b", "n", node=node)).startswith("UNAVAILABLE")
     cursor, found = "", []
@@ -212,7 +212,7 @@ def test_a_partial_query_offers_what_the_reachable_replicas_have(conflicts: str)
 @pytest.mark.every_case
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 @pytest.mark.parametrize("later", [("PARTIAL",), ()], ids=["stays partial", "becomes whole"])
-def test_a_partial_feed_goes_on_and_later_delivers_what_it_has_skipped(conflicts: str, later: tuple[str, ...]) -> None:
+def test_a_partial_feed_continues_and_later_delivers_the_skipped_keys(conflicts: str, later: tuple[str, ...]) -> None:
     cluster, node, readable = _with_two_nodes_down(conflicts)
     cursor = ""
 

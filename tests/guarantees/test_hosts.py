@@ -57,6 +57,6 @@ def test_a_backup_may_lack_one_host(size, level, missing, is_covered):
 
 @pytest.mark.sources
 @pytest.mark.extended
-def test_it_is_noticed_if_a_host_counts_twice():
+def test_a_host_that_counts_twice_is_caught():
     with caught("a-host-counts-twice"):
         test_a_batched_write_does_not_fall_back_to_its_own_host()

@@ -74,7 +74,7 @@ def test_an_edit_that_changes_no_byte_keeps_the_content_type_and_counts_as_a_wri
 
 @pytest.mark.slow
 @pytest.mark.parametrize("write", ["INCR b:k", "SET b:k 1 KEEPTTL"])
-def test_getex_from_another_region_gets_through_to_a_busy_key(write: str) -> None:
+def test_getex_from_another_region_succeeds_on_a_busy_key(write: str) -> None:
     cluster = Regions()
     cluster.between_regions_ms = 0  # Leaves the usual 40 ms.
     cluster.call(EU, "KV.BUCKET b conflicts=none; wait 2000; INCR b:k")
@@ -136,7 +136,7 @@ LISTING = "SCAN 0 MATCH b:{k}key*"
 
 
 def shown(replies: list[Any], key: str) -> list[str]:
-    """Without what differs between two keys: their names, and contexts."""
+    """Return the reply without the parts that differ between two keys: their names and contexts."""
     return [str(reply).replace(key, "@") if len(str(reply)) < 30 else "..." for reply in replies]
 
 
@@ -145,7 +145,7 @@ def shown(replies: list[Any], key: str) -> list[str]:
     [("replica", "siblings"), ("elsewhere", "lww"), ("replica", "lww"), ("elsewhere", "siblings")],
 )
 @pytest.mark.parametrize("first", COMMANDS, ids=lambda line: line[:16])
-def test_a_pipeline_does_what_its_commands_do_one_by_one(place: str, conflicts: str, first: str) -> None:
+def test_a_pipeline_has_the_same_effect_as_its_commands_one_by_one(place: str, conflicts: str, first: str) -> None:
     cluster = SmallCluster(size=5)
     configure(cluster, conflicts=conflicts)
     cluster.world.run(20)

@@ -99,7 +99,7 @@ SECONDS = 9
 """Whoever has not logged in after ten is cut off."""
 
 
-def test_guesses_are_slow_counted_and_logged(caplog: pytest.LogCaptureFixture) -> None:
+def test_password_guesses_are_slowed_counted_and_logged(caplog: pytest.LogCaptureFixture) -> None:
     world = World()
     ports = Ports(world)
     store = FakeStore(ports)
@@ -115,7 +115,7 @@ def test_guesses_are_slow_counted_and_logged(caplog: pytest.LogCaptureFixture) -
     ]
 
 
-def test_a_new_connection_for_each_guess_is_not_faster() -> None:
+def test_a_new_connection_for_each_password_guess_is_not_faster() -> None:
     world = World()
     ports = Ports(world)
     store = FakeStore(ports)
@@ -137,7 +137,7 @@ CHUNK_BYTES = 65_536
 
 @asynccontextmanager
 async def relay(place: Member, to: Member, encrypted: bool, seen: Callable[[bytes], None]) -> AsyncIterator[None]:
-    """Listens where `place` says, and passes on what comes to `to`. `encrypted`: with TLS of its own on both sides."""
+    """Relay connections from `place` to `to`. With `encrypted`, use the relay's own TLS on both sides."""
     own = make_tls()
     tasks: list[asyncio.Task[None]] = []
 
@@ -168,7 +168,7 @@ async def relay(place: Member, to: Member, encrypted: bool, seen: Callable[[byte
             await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def test_a_relay_sees_nothing_of_what_it_passes_on() -> None:
+def test_a_relay_between_nodes_cannot_read_their_traffic() -> None:
     async def main() -> None:
         first, second, place = members(3)
         reached = [msgspec.structs.replace(first, peer_address=place.peer_address), second]
@@ -214,7 +214,7 @@ def candidacy(cluster: RealCluster, id: str, name: str = "n9", key: str = "") ->
 
 
 async def dial(cluster: RealCluster, identity: Identity) -> RawPeer:
-    """Whoever has only read the configuration of a node connects with n1."""
+    """Connect to n1 with only the credentials in a node's configuration."""
     first = cluster.members[0]
     secret = bytes.fromhex(cluster.plan.cluster.secret)
     raw = await RawPeer.dial(first.peer_address, 2)
@@ -226,7 +226,7 @@ async def dial(cluster: RealCluster, identity: Identity) -> RawPeer:
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_the_secret_makes_no_member(shared_cluster: RealCluster) -> None:
+def test_the_cluster_secret_alone_does_not_make_a_node_a_member(shared_cluster: RealCluster) -> None:
     async def main() -> None:
         third = shared_cluster.members[2]
         cluster_id = shared_cluster.plan.cluster.cluster_id
@@ -260,7 +260,7 @@ def test_the_secret_lets_a_node_ask_to_join_and_nothing_else(shared_cluster: Rea
 @pytest.mark.extended
 @pytest.mark.integration
 def test_the_secret_does_not_reveal_the_key_of_the_members(shared_cluster: RealCluster) -> None:
-    """Not under the id of a member either, which is in logs and documents."""
+    """Nor does it with a member's id, which appears in logs and documents."""
 
     async def main() -> None:
         address = shared_cluster.members[0].peer_address
@@ -376,7 +376,7 @@ def test_a_tls_hello_runs_no_command(step: int) -> None:
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("data", [b"\0\nSET k v\n", b"PING\x01\nSET k v\n", b"x\x7fy\r\nSET k v\r\n"])
-def test_binary_data_is_no_list_of_commands(data: bytes) -> None:
+def test_binary_data_is_not_run_as_commands(data: bytes) -> None:
     session = Session()
     session.receive(data)
     assert "must not contain control characters" in str(session.replies()[0])

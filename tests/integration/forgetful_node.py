@@ -1,4 +1,4 @@
-"""A node of a trial whose store forgets: when n2 is closed, some of what it took is gone.
+"""A trial node whose store loses data: when n2 is closed, some of its records disappear.
 
 The damage is beneath what writes the side files, as a disk's would be.
 """
@@ -32,7 +32,7 @@ class Forgetful:
 
 
 def forgetful(engine: Engine, name: str) -> Engine:
-    """`engine`, of n2 one that forgets."""
+    """Return `engine`, or for n2 a wrapper that loses records."""
     return cast(Engine, Forgetful(engine)) if name == "n2" else engine
 
 

@@ -48,7 +48,8 @@ class CountedFile:
         self._fenced = fenced
 
     def read(self, token: int = 0) -> int | None:
-        """The number, for the holder of `token`: from now on, smaller ones are refused. None: this one is."""
+        """Return the number for the holder of `token`, and refuse smaller tokens from now on. None if this one is
+        refused."""
         return self._step(None, token)
 
     def write(self, number: int, token: int) -> int | None:
@@ -93,7 +94,7 @@ def run_client(addresses: list[str], path: Path, events: Connection, fenced: boo
 
 
 class Story:
-    """`numbers` has how often each was reported: more than once, and a count was lost."""
+    """`numbers` counts how often each number was reported. More than once means that a count was lost."""
 
     def __init__(self, cluster: Cluster, path: Path, clients: int, fenced: bool = True) -> None:
         self.numbers: Counter[int] = Counter()
@@ -139,7 +140,7 @@ class Story:
         self._clients[client.pid] = client
 
     def _read_events(self) -> bool:
-        """Those that there are; False: there will be no more. A client writes each in one piece."""
+        """Read the available events. Returns False if no more will come. A client writes each event in one piece."""
         found = os.read(self._reading.fileno(), 1 << 16)
         while found and found[-1:] != b"\n":
             found += os.read(self._reading.fileno(), 1 << 16)
@@ -159,7 +160,7 @@ class Story:
                 self._go_on()
 
     def _go_on(self) -> None:
-        """After a count: others have taken the lock since, so those who have stopped can go on."""
+        """Resume the suspended clients after a count, because others have taken the lock since they stopped."""
         counts = self.numbers.total()
         for pid in [pid for pid, before in self._stopped.items() if counts > before + 1]:
             del self._stopped[pid]

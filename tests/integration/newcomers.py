@@ -36,14 +36,14 @@ def start(data: Path, log_path: Path, *flags: str) -> NodeProcess:
 
 
 def refused(data: Path, *flags: str) -> str:
-    """What a start says that is refused, or ends by itself, with exit code 1."""
+    """Return the output of a start that is refused, or that exits with code 1."""
     ended = run_cli("start", "--data", str(data), *flags)
     assert ended.returncode == 1, ended
     return ended.stderr.decode()
 
 
 def ring(cluster: Cluster, node: int = 1) -> dict[str, Any]:
-    """Name → member, as `quorate members` says."""
+    """Map each name to its member, according to `quorate members`."""
     done = cluster.cli("members", "--json", node=node)
     assert done.returncode == 0, done.stderr
     return {member["name"]: member for member in json.loads(done.stdout)["members"]}

@@ -26,7 +26,7 @@ CLOSING_S = 1.2
 
 
 class WatchedClock(SystemClock):
-    """A clock that reports who looks at it too late."""
+    """A clock that reports any code that reads it after the stop."""
 
     __slots__ = ("closed",)
 
@@ -40,7 +40,7 @@ class WatchedClock(SystemClock):
 
 
 class WatchedEngine:
-    """An engine that ends the process when `part` uses it, and reports who uses it too late."""
+    """An engine that ends the process when `part` uses it, and reports any code that uses it after the stop."""
 
     def __init__(self, engine: Engine, part: str, clock: WatchedClock) -> None:
         self._engine = engine

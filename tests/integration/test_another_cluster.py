@@ -26,7 +26,7 @@ def on_the_same_ports(cluster: Cluster, path: Path) -> Cluster:
 
 
 async def refused(client: Any, ours: str, theirs: str) -> None:
-    """Whatever the client does fails as certainly not done, and the cause is named."""
+    """Check that every call of the client fails as not done, with an error that names the cause."""
     words = f"belongs to cluster {theirs}, not to {ours}"
     bucket = client.bucket("b")
     # The read comes first: the client may not yet have seen that its connections are gone.

@@ -34,7 +34,7 @@ def five(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield make(5, patient=True)
 
 
-def test_two_killed_nodes(five: Cluster) -> None:
+def test_writes_succeed_with_two_killed_nodes(five: Cluster) -> None:
     """Some keys are left with one of their three replicas, and two fallbacks."""
 
     def trouble(users: Users) -> None:
@@ -48,8 +48,8 @@ def test_two_killed_nodes(five: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_paused_node(five: Cluster) -> None:
-    """Its connections stay up and nobody answers on them: the failure that a closed connection does not tell."""
+def test_writes_succeed_with_a_paused_node(five: Cluster) -> None:
+    """The node's connections stay open but unanswered, so no closed connection reveals the failure."""
 
     def trouble(users: Users) -> None:
         five.node(4).stop()
@@ -61,8 +61,8 @@ def test_a_paused_node(five: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_crawling_node(five: Cluster) -> None:
-    """It runs a few milliseconds of every hundred: it answers everything, far too late."""
+def test_writes_succeed_with_a_very_slow_node(five: Cluster) -> None:
+    """The node runs a few milliseconds in every hundred, so it answers everything far too late."""
 
     def trouble(users: Users) -> None:
         turns, enough = count(), len(users.written) + 100
@@ -77,8 +77,8 @@ def test_a_crawling_node(five: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_flood(five: Cluster) -> None:
-    """Far more than there is room for, on a schedule that waits for nobody; then users as before.
+def test_writes_succeed_during_a_flood_of_requests(five: Cluster) -> None:
+    """An open-loop load far above capacity is followed by the usual users.
 
     What was not answered in time may or may not have been done, but it must not stay done in one place only.
     """
@@ -101,8 +101,8 @@ def test_a_flood(five: Cluster) -> None:
     assert "this is a bug" not in five.logs()
 
 
-def test_hints_survive_their_holders(five: Cluster) -> None:
-    """The home is dead, then every holder of its hints restarts, then the home is back; nobody reads."""
+def test_hints_survive_a_restart_of_their_fallbacks(five: Cluster) -> None:
+    """The replica is killed, every holder of its hints restarts, and the replica returns. No client reads meanwhile."""
 
     def trouble(users: Users) -> None:
         five.node(5).kill()

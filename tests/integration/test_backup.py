@@ -109,8 +109,8 @@ def test_everything_comes_back_in_a_cluster_of_another_size(
 
 
 @pytest.mark.slow
-def test_backups_of_one_folder(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    """Share files, are verified, go when they are old, and one bucket of them comes back under another name."""
+def test_several_backups_can_share_one_folder(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    """Backups share files, are verified and pruned, and one of their buckets is restored under another name."""
     cluster, folder = make_cluster(3, patient=True), tmp_path / "backups"
     assert cluster.cli("bucket", "set", "lww", "conflicts=lww").returncode == 0
     with Link(cluster.address()) as link:

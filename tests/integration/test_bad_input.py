@@ -29,13 +29,13 @@ def listening(port: int) -> list[str]:
     return ["--client-listen", f"127.0.0.1:{port}", "--peer-listen", f"127.0.0.1:{port + 1}"]
 
 
-def test_a_data_directory_in_use(cluster: Cluster) -> None:
+def test_a_data_directory_in_use_is_refused(cluster: Cluster) -> None:
     data = str(cluster.plan.data_path(cluster.members[0]))
     assert f"is in use by process {cluster.node(1).pid}; stop that node" in refused("--data", data)
     assert cluster.cli("put", "b", "k", "v").returncode == 0
 
 
-def test_a_data_directory_of_another_node_or_cluster(
+def test_a_data_directory_of_another_node_or_cluster_is_refused(
     make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, two = make_cluster(nodes=1), make_cluster(nodes=1)
@@ -52,7 +52,7 @@ def test_a_data_directory_of_another_node_or_cluster(
     assert one.cli("status").returncode == 0
 
 
-def test_a_store_that_was_moved_into_another_nodes_directory(make_cluster: MakeCluster) -> None:
+def test_a_store_moved_into_another_nodes_directory_is_refused(make_cluster: MakeCluster) -> None:
     """The identity is one node's and the store another's."""
     one, two = make_cluster(nodes=1), make_cluster(nodes=1)
     paths = [each.plan.data_path(each.members[0]) for each in (one, two)]
@@ -66,7 +66,7 @@ def test_a_store_that_was_moved_into_another_nodes_directory(make_cluster: MakeC
     assert b"Traceback" not in done.stderr
 
 
-def test_a_volume_that_is_not_mounted(make_cluster: MakeCluster) -> None:
+def test_an_unmounted_volume_is_refused(make_cluster: MakeCluster) -> None:
     """An empty node would answer in the place of the one that holds the data."""
     cluster = make_cluster(nodes=1)
     data = cluster.plan.data_path(cluster.members[0])
@@ -83,7 +83,7 @@ def test_a_volume_that_is_not_mounted(make_cluster: MakeCluster) -> None:
 
 
 @pytest.mark.parametrize("what", ["client", "peer"])
-def test_a_port_in_use(tmp_path: Path, what: str) -> None:
+def test_a_port_in_use_is_refused(tmp_path: Path, what: str) -> None:
     port = free_base_port()
     taken = port if what == "client" else port + 1
     with socket.create_server(("127.0.0.1", taken)):
@@ -92,7 +92,7 @@ def test_a_port_in_use(tmp_path: Path, what: str) -> None:
     assert not (tmp_path / "n1" / "identity.json").exists(), "nothing was made"
 
 
-def test_an_address_that_is_not_ours(tmp_path: Path) -> None:
+def test_an_address_of_another_machine_is_refused(tmp_path: Path) -> None:
     peers = f"127.0.0.1:{free_base_port()}"
     text = refused(
         *("--data", str(tmp_path), "--client-listen", "192.0.2.1:7401", "--peer-listen", peers),
@@ -101,31 +101,31 @@ def test_an_address_that_is_not_ours(tmp_path: Path) -> None:
     assert "this machine does not have that address" in text
 
 
-def test_others_could_reach_it(tmp_path: Path) -> None:
+def test_a_public_address_without_credentials_is_refused(tmp_path: Path) -> None:
     exposed = ["--client-listen", "0.0.0.0:7401", "--client-advertise", "10.0.0.1:7401"]
     text = refused("--data", str(tmp_path), "--new-cluster", *exposed)
     assert "refusing to listen on client 0.0.0.0:7401 without a password" in text
 
 
-def test_a_damaged_identity(tmp_path: Path) -> None:
+def test_a_damaged_identity_is_refused(tmp_path: Path) -> None:
     (tmp_path / "identity.json").write_text("{}")
     assert f"the node's identity in {tmp_path / 'identity.json'} is damaged" in refused("--data", str(tmp_path))
 
 
-def test_an_unwritable_directory(tmp_path: Path) -> None:
+def test_an_unwritable_directory_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     assert "cannot use data directory" in refused("--data", str(tmp_path / "file" / "n1"))
     # Nobody can make directories here, not even root.
     assert "cannot use data directory /proc/n1" in refused("--data", "/proc/n1")
 
 
-def test_unknown_settings(tmp_path: Path) -> None:
+def test_unknown_settings_are_refused(tmp_path: Path) -> None:
     (tmp_path / "n.toml").write_text('nmae = "n1"')
     text = refused("--data", str(tmp_path), "--config", str(tmp_path / "n.toml"))
     assert "unknown configuration key 'nmae' (did you mean 'name'?)" in text
 
 
-def test_no_data_directory() -> None:
+def test_a_start_without_a_data_directory_is_refused() -> None:
     assert "a node needs a data directory. Add --data DIR" in refused()
 
 
@@ -141,7 +141,7 @@ def tiny_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", path], check=True)
 
 
-def test_a_full_disk(tiny_disk: Path) -> None:
+def test_a_start_on_a_full_disk_is_refused(tiny_disk: Path) -> None:
     filler = os.open(tiny_disk / "filler", os.O_WRONLY | os.O_CREAT)
     try:
         with pytest.raises(OSError, match="No space left"):
@@ -155,7 +155,7 @@ def test_a_full_disk(tiny_disk: Path) -> None:
 
 
 @pytest.mark.parametrize("port", ["client", "peer"])
-def test_garbage_on_a_port_harms_nobody(shared_cluster: Cluster, port: str) -> None:
+def test_garbage_on_a_port_does_not_affect_other_clients(shared_cluster: Cluster, port: str) -> None:
     member = shared_cluster.members[0]
     host, _, number = (member.client_address if port == "client" else member.peer_address).rpartition(":")
     for garbage in (

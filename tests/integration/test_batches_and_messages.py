@@ -42,7 +42,7 @@ def test_a_pipeline_is_a_transaction(shared_cluster: Cluster, protocol: int) -> 
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_a_transaction_of_the_cluster_client(shared_cluster: Cluster, protocol: int) -> None:
+def test_the_cluster_client_runs_a_transaction(shared_cluster: Cluster, protocol: int) -> None:
     with RedisCluster(host="127.0.0.1", port=shared_cluster.port(1), protocol=protocol) as client:
         key = f"batch{protocol}:{{tag}}"
         pipeline = client.pipeline(transaction=True)
@@ -52,7 +52,7 @@ def test_a_transaction_of_the_cluster_client(shared_cluster: Cluster, protocol: 
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_asynchronous_transactions(shared_cluster: Cluster, protocol: int) -> None:
+def test_the_asynchronous_client_runs_transactions(shared_cluster: Cluster, protocol: int) -> None:
     async def work() -> None:
         key = f"batch{protocol}:{{async}}"
         async with AsyncRedis(port=shared_cluster.port(2), protocol=protocol) as client:
@@ -66,7 +66,7 @@ def test_asynchronous_transactions(shared_cluster: Cluster, protocol: int) -> No
 
 
 def next_message(subscriber: Any) -> dict[str, Any]:
-    """What comes next, without the confirmations."""
+    """Return the next message, and skip subscription confirmations."""
     found = None
     while found is None or "subscribe" in found["type"]:
         found = subscriber.get_message(timeout=10)
@@ -75,7 +75,7 @@ def next_message(subscriber: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_messages_reach_subscribers_of_all_nodes(shared_cluster: Cluster, protocol: int) -> None:
+def test_messages_reach_subscribers_on_all_nodes(shared_cluster: Cluster, protocol: int) -> None:
     channel = f"news{protocol}:sport"
     clients: list[Any] = [Redis(port=shared_cluster.port(number), protocol=protocol) for number in (1, 2, 3)]
     subscribers = [client.pubsub() for client in clients]
@@ -99,7 +99,7 @@ def test_messages_reach_subscribers_of_all_nodes(shared_cluster: Cluster, protoc
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_messages_with_the_cluster_client(shared_cluster: Cluster, protocol: int) -> None:
+def test_the_cluster_client_publishes_and_subscribes(shared_cluster: Cluster, protocol: int) -> None:
     with RedisCluster(host="127.0.0.1", port=shared_cluster.port(1), protocol=protocol) as client:
         subscriber: Any = client.pubsub()
         subscriber.subscribe("weather")

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.integration
 LOAD = ("--processes", "2", "--keys", "200", "--concurrency", "8", "--timeout-ms", "10000", "--json")
 
 
-def test_two_processes_add_up(shared_cluster: Cluster) -> None:
+def test_the_figures_of_two_processes_add_up(shared_cluster: Cluster) -> None:
     run = ("--workload", "mixed,get", "--seconds", "1", "--warm-up", "0.2", "--windows", "0.5", "--bucket", "both")
     # On a schedule, operations count in the window in which they were due, so a stall empties none.
     done = shared_cluster.cli("bench", *run, "--rate", "400", *LOAD)

@@ -61,7 +61,7 @@ def reset_on_close(client: socket.socket) -> None:
 @pytest.mark.parametrize("behind", BEHIND)
 @pytest.mark.parametrize("ending", ["close", "half close", "reset"])
 @pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
-def test_a_client_that_has_left_takes_nothing(node: Node, tls: bool, ending: str, behind: str) -> None:
+def test_a_disconnected_client_pops_nothing(node: Node, tls: bool, ending: str, behind: str) -> None:
     key = f"jobs:{tls} {ending} {behind}"
     with node.connect(tls) as worker:
         worker.sendall(command("PING") + command("BRPOP", key, 0))

@@ -1,4 +1,4 @@
-"""A node that waits to be joined: whom it asks, what makes it a member, and what ends its wait."""
+"""A node that waits to join: which members it contacts, how it becomes a member, and when it gives up."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ class Wait:
 
     @property
     def member(self) -> Member:
-        """What it is in a ring that it was joined to, as number 9."""
+        """Return the candidate as member number 9 of a ring."""
         of = self.application.candidacy
         return msgspec.structs.replace(make_member(9, of.peer_address), id=of.id, name=of.name)
 
@@ -91,7 +91,7 @@ class Wait:
         self.emitted.set()
 
 
-def test_it_asks_all_members_until_a_ring_has_it(run: Callable[[Any], None], tmp_path: Path) -> None:
+def test_a_joining_node_asks_all_members_until_a_ring_includes_it(run: Callable[[Any], None], tmp_path: Path) -> None:
     async def main() -> None:
         both = members()
         first, second = Peer(1, both), Peer(2, both)
@@ -121,7 +121,7 @@ def test_it_asks_all_members_until_a_ring_has_it(run: Callable[[Any], None], tmp
 
 
 @pytest.mark.parametrize("down", [[], [2], [2, 3]])
-def test_the_log_says_how_to_accept_it(
+def test_the_log_shows_the_command_that_accepts_the_node(
     run: Callable[[Any], None], tmp_path: Path, caplog: pytest.LogCaptureFixture, down: list[int]
 ) -> None:
     caplog.set_level("INFO", "quorate.server")
@@ -143,8 +143,8 @@ def test_the_log_says_how_to_accept_it(
     assert ("`quorate replace n2 --by n9 --stopped --node " in caplog.text) == (down == [2])
 
 
-def test_what_it_has_become_is_written_down_as_a_newborn_and_read_again(tmp_path: Path) -> None:
-    """A ring's bytes are kept as they came: rings are told apart by their digests."""
+def test_an_accepted_node_stores_its_new_identity_and_reads_it_back(tmp_path: Path) -> None:
+    """A ring's bytes are stored unchanged, because rings are identified by their digests."""
     directory = DataDirectory.open(tmp_path / "n9")
     settings = configuration(make_member(1))
     addresses = {"client_address": settings.client_listen, "http_address": settings.http_listen}
@@ -227,7 +227,7 @@ def test_a_cluster_with_users_is_not_joined_without_a_password(
 
 
 @pytest.mark.parametrize("way", ["join", "peers"])
-def test_a_node_that_several_refuse_says_that_its_secret_is_wrong(
+def test_a_node_that_several_members_refuse_reports_a_wrong_secret(
     run: Callable[[Any], None], tmp_path: Path, caplog: pytest.LogCaptureFixture, way: str
 ) -> None:
     caplog.set_level("INFO", "quorate.server")
@@ -267,7 +267,7 @@ def test_a_wrong_secret_ends_the_wait(run: Callable[[Any], None], tmp_path: Path
     run(main())
 
 
-def test_something_else_than_a_peer_port_ends_the_wait(run: Callable[[Any], None], tmp_path: Path) -> None:
+def test_an_address_that_is_not_a_peer_port_ends_the_wait(run: Callable[[Any], None], tmp_path: Path) -> None:
     async def main() -> None:
         async def speak(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             writer.write(b"-ERR unknown command\r\n")
@@ -284,7 +284,7 @@ def test_something_else_than_a_peer_port_ends_the_wait(run: Callable[[Any], None
     run(main())
 
 
-def test_it_waits_for_a_member_that_is_not_there_yet(run: Callable[[Any], None], tmp_path: Path) -> None:
+def test_a_joining_node_waits_for_a_member_that_has_not_started_yet(run: Callable[[Any], None], tmp_path: Path) -> None:
     async def main() -> None:
         both = members()
         wait = Wait(tmp_path / "n9", configuration(both[0]))
@@ -300,7 +300,7 @@ def test_it_waits_for_a_member_that_is_not_there_yet(run: Callable[[Any], None],
 
 
 @pytest.mark.parametrize("kind", ["body", "cluster"])
-def test_a_ring_that_is_none_or_of_another_cluster_is_not_believed(
+def test_an_invalid_ring_or_one_of_another_cluster_is_ignored(
     run: Callable[[Any], None], tmp_path: Path, kind: str
 ) -> None:
     async def main() -> None:
@@ -324,7 +324,7 @@ def test_a_ring_that_is_none_or_of_another_cluster_is_not_believed(
 def test_a_member_that_knows_no_other_is_not_started_to_join_its_own_cluster(
     run: Callable[[Any], None], known: int
 ) -> None:
-    """Its directory is a copy from before the others joined; they do not know its new address, and it not theirs."""
+    """The node's directory is a copy from before the others joined, so neither side knows the other's address."""
 
     async def main() -> None:
         both = members()
@@ -345,10 +345,10 @@ def test_a_member_that_knows_no_other_is_not_started_to_join_its_own_cluster(
 
 @pytest.mark.parametrize("claims", [CLUSTER_ID, "e" * 32])
 @pytest.mark.parametrize("proves", [True, False])
-def test_who_proves_nothing_cannot_keep_a_member_from_starting(
+def test_an_unauthenticated_peer_cannot_keep_a_member_from_starting(
     run: Callable[[Any], None], caplog: pytest.LogCaptureFixture, claims: str, proves: bool
 ) -> None:
-    """Anybody on the way to the address of `--join` can answer there, and the cluster's id is no secret."""
+    """Anyone on the path to the `--join` address can answer there, and the cluster's id is not secret."""
 
     async def main() -> None:
         both = members()
@@ -370,7 +370,7 @@ def test_who_proves_nothing_cannot_keep_a_member_from_starting(
     run(main())
 
 
-def test_a_member_with_an_empty_disk_waits_for_its_identity_and_for_no_operator(
+def test_a_member_with_an_empty_disk_recovers_its_identity_without_an_operator(
     run: Callable[[Any], None], tmp_path: Path
 ) -> None:
     async def main() -> None:
@@ -391,8 +391,8 @@ def test_a_member_with_an_empty_disk_waits_for_its_identity_and_for_no_operator(
     run(main())
 
 
-def test_an_older_ring_that_had_it_does_not_count(run: Callable[[Any], None], tmp_path: Path) -> None:
-    """Its plan was taken back; one member has not heard of that."""
+def test_an_older_ring_that_included_the_node_is_ignored(run: Callable[[Any], None], tmp_path: Path) -> None:
+    """The node's plan was aborted, and one member has not learned that."""
 
     async def main() -> None:
         both = members()

@@ -61,7 +61,7 @@ def _sweep(cluster: Cluster, begin: Callable[[], None]) -> None:
         pytest.param("sweep.py", _sweep, id="a sweep is under way"),
     ],
 )
-def test_nothing_happens_after_stopped(
+def test_a_node_does_nothing_after_it_logs_stopped(
     cluster: Cluster, part: str, work: Callable[[Cluster, Callable[[], None]], None]
 ) -> None:
     member = cluster.members[1]

@@ -26,7 +26,7 @@ def test_no_node_exits_with_5_and_says_what_to_do() -> None:
 
 
 def test_status_names_the_hosts_that_a_new_cluster_waits_for(tmp_path: Path) -> None:
-    """It advised to start a cluster, which would have been a second one."""
+    """The error must not advise starting a cluster, which would create a second one."""
     http, peer = free_ports(2)
     flags = ["--peers", f"127.0.0.1:{peer},127.0.0.2:{peer}", "--peer-listen", f"127.0.0.1:{peer}"]
     flags += ["--client-listen", f"127.0.0.1:{http - HTTP_OFFSET}", "--data", str(tmp_path / "n1")]
@@ -43,13 +43,13 @@ def test_status_names_the_hosts_that_a_new_cluster_waits_for(tmp_path: Path) -> 
     assert f"waiting for 127.0.0.2:{peer} to start. Then 127.0.0.1:{peer} creates" in done.stderr.decode()
 
 
-def test_a_node_whose_clients_have_another_address(make_cluster: MakeCluster) -> None:
+def test_the_error_explains_that_the_client_port_has_another_address(make_cluster: MakeCluster) -> None:
     port = make_cluster(nodes=1, engine="memory").port()
     done = run_cli("status", "--node", f"127.0.0.9:{port}")
     assert b"is running, so its client port has another address. Name that with --node" in done.stderr
 
 
-def test_one_node_down_goes_on_and_two_down_say_who_is_missing(cluster: Cluster) -> None:
+def test_commands_work_with_one_node_down_and_name_the_missing_nodes_with_two(cluster: Cluster) -> None:
     cluster.output("put", "b", "k", "v")
     cluster.node(3).kill()
     assert cluster.output("get", "b", "k") == b"v"
@@ -64,7 +64,7 @@ def test_one_node_down_goes_on_and_two_down_say_who_is_missing(cluster: Cluster)
     assert succeeded(cluster, "get", "b", "other").stdout == b"v"  # n1 may count n2 as connected a moment later.
 
 
-def test_a_password_is_asked_for(make_cluster: MakeCluster) -> None:
+def test_commands_ask_for_a_missing_password(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(nodes=1, engine="memory", password="open sesame")
     done = cluster.cli("get", "b", "k")
     assert done.returncode == 1
@@ -73,7 +73,7 @@ def test_a_password_is_asked_for(make_cluster: MakeCluster) -> None:
     assert cluster.cli("put", "b", "k", "v", "--password", "open sesame").returncode == 0
 
 
-def test_an_idle_node_is_small(cluster: Cluster) -> None:
+def test_an_idle_node_uses_little_memory(cluster: Cluster) -> None:
     """An idle node stays under 90 MB resident. Later Pythons need a few more themselves."""
     bytes_max = 90_000_000 if sys.version_info < (3, 12) else 100_000_000
     assert cluster.cli("status").returncode == 0

@@ -16,7 +16,7 @@ from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, MakeCluster
 pytestmark = pytest.mark.integration
 
 
-def test_the_password_is_asked_for(make_cluster: MakeCluster) -> None:
+def test_clients_report_a_missing_password(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(nodes=1, engine="memory", password="sesame")
     with pytest.raises(CallerError, match="pass password="):
         quorate.connect(cluster.address(1))
@@ -29,7 +29,7 @@ def test_the_password_is_asked_for(make_cluster: MakeCluster) -> None:
 async def put_many(
     bucket: Any, first: int, count: int, workers: int = 32, fault: Callable[[], None] = lambda: None
 ) -> dict[int, QuorateError | None]:
-    """Put keys `first`… from many workers at once; gives what became of each. `fault` comes when one put is done."""
+    """Put keys from `first` on, from many workers, and return each outcome. `fault` runs when one put has succeeded."""
     outcomes: dict[int, QuorateError | None] = {}
     numbers = iter(range(first, first + count))
 
@@ -48,7 +48,7 @@ async def put_many(
 
 
 @pytest.mark.parametrize("fault", ["kill", "stop"])
-def test_one_node_of_three_gone_is_not_noticed(cluster: Cluster, fault: str) -> None:
+def test_clients_do_not_notice_the_loss_of_one_node_in_three(cluster: Cluster, fault: str) -> None:
     async def main() -> None:
         async with quorate.aio.connect(cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as client:
             bucket = client.bucket("b")
@@ -62,7 +62,7 @@ def test_one_node_of_three_gone_is_not_noticed(cluster: Cluster, fault: str) -> 
     asyncio.run(main())
 
 
-def test_with_two_of_three_gone_the_outcome_told_is_true(cluster: Cluster) -> None:
+def test_the_reported_outcome_is_true_with_two_of_three_nodes_down(cluster: Cluster) -> None:
     def kill_two() -> None:
         cluster.node(2).kill()
         cluster.node(3).kill()

@@ -27,7 +27,7 @@ ONE_WAY_MS = 100
 
 
 class FarCluster(LocalCluster, frozen=True, kw_only=True):
-    """Each node listens on its own address, and clients know the near end of a line to it."""
+    """Each node listens on its own address, and clients reach it through a link with a delay."""
 
     listening: dict[int, str]
 

@@ -83,7 +83,7 @@ def serial_at(address: str, context: ssl.SSLContext) -> int:
         return int(found["serialNumber"], 16)
 
 
-def test_python_clients(cluster: TlsCluster) -> None:
+def test_the_python_clients_connect_with_tls(cluster: TlsCluster) -> None:
     context = cluster.authority.context()
     with quorate.connect(cluster.seeds, ssl=context, timeout_ms=PATIENCE_MS) as db:
         carts = db.bucket("carts")
@@ -101,7 +101,7 @@ def test_python_clients(cluster: TlsCluster) -> None:
         assert carts.get("k2").value == 2
 
 
-def test_the_asynchronous_client(cluster: TlsCluster, run: Callable[[Any], None]) -> None:
+def test_the_asynchronous_client_connects_with_tls(cluster: TlsCluster, run: Callable[[Any], None]) -> None:
     async def work() -> None:
         context = cluster.authority.context()
         async with quorate.aio.connect(cluster.address(2), ssl=context, timeout_ms=PATIENCE_MS) as db:
@@ -121,7 +121,7 @@ async def use_asynchronously(seeds: str, context: ssl.SSLContext | None) -> None
         raise AssertionError("it should not connect")
 
 
-def test_clients_say_what_is_wrong(cluster: TlsCluster, tmp_path: Path) -> None:
+def test_clients_explain_tls_errors(cluster: TlsCluster, tmp_path: Path) -> None:
     other = Authority(tmp_path / "other.pem")
     node = cluster.address(1)
     began = time.monotonic()
@@ -138,7 +138,7 @@ def test_clients_say_what_is_wrong(cluster: TlsCluster, tmp_path: Path) -> None:
     assert time.monotonic() - began < 20, "to ask again is of no use"
 
 
-def test_others_get_an_answer_that_they_can_read(cluster: TlsCluster) -> None:
+def test_clients_without_tls_get_a_readable_error(cluster: TlsCluster) -> None:
     host, _, port = cluster.address(1).rpartition(":")
     with socket.create_connection((host, int(port)), EVENT_TIMEOUT_S) as plain:
         plain.sendall(b"PING\r\n")
@@ -150,7 +150,7 @@ def test_others_get_an_answer_that_they_can_read(cluster: TlsCluster) -> None:
     assert "Use https://" in json.loads(answer.read())["detail"]
 
 
-def test_the_command_line(cluster: TlsCluster) -> None:
+def test_the_command_line_connects_with_tls(cluster: TlsCluster) -> None:
     ca = ["--ca", str(cluster.authority.path)]
     assert cluster.cli("put", "carts", "alice", "milk", *ca).returncode == 0
     assert cluster.cli("get", "carts", "alice", *ca, node=3).stdout == b"milk"
@@ -161,7 +161,7 @@ def test_the_command_line(cluster: TlsCluster) -> None:
     assert b"the certificate of the node was refused" in cluster.cli("status", "--tls").stderr
 
 
-def test_redis_py(cluster: TlsCluster) -> None:
+def test_redis_py_connects_with_tls(cluster: TlsCluster) -> None:
     port = int(cluster.address(1).rpartition(":")[2])
     with RedisCluster(host=HOST, port=port, ssl=True, ssl_ca_certs=str(cluster.authority.path)) as client:
         for number in range(50):
@@ -171,21 +171,21 @@ def test_redis_py(cluster: TlsCluster) -> None:
         assert client.get("redis:1") == b"1"
 
 
-def test_the_health_check_of_the_container(cluster: TlsCluster) -> None:
+def test_the_containers_health_check_works_with_tls(cluster: TlsCluster) -> None:
     check = health_check().replace("127.0.0.1:7501", cluster.members[0].http_address)
     assert subprocess.run(["sh", "-c", check], check=False).returncode == 0
     assert subprocess.run(["sh", "-c", check.replace("readyz", "no")], check=False).returncode == 1
 
 
 @pytest.mark.foreign
-def test_curl(cluster: TlsCluster) -> None:
+def test_curl_connects_with_tls(cluster: TlsCluster) -> None:
     url = f"https://{cluster.members[0].http_address}/readyz"
     answer = output_of("curl", "-sS", "--noproxy", "*", "--cacert", str(cluster.authority.path), url)
     assert json.loads(answer) == {"status": "ok"}
 
 
 @pytest.mark.foreign
-def test_redis_cli(cluster: TlsCluster) -> None:
+def test_redis_cli_connects_with_tls(cluster: TlsCluster) -> None:
     port = cluster.address(1).rpartition(":")[2]
     command = ["redis-cli", "-c", "-p", port, "--tls", "--cacert", str(cluster.authority.path)]
     for number in range(10):
@@ -207,7 +207,7 @@ const ca = require('fs').readFileSync(process.argv[3]);
 
 
 @pytest.mark.foreign
-def test_ioredis(cluster: TlsCluster, tmp_path: Path) -> None:
+def test_ioredis_connects_with_tls(cluster: TlsCluster, tmp_path: Path) -> None:
     skip_without_ioredis()
     script = tmp_path / "client.js"
     script.write_text(NODE_SCRIPT)
@@ -217,7 +217,7 @@ def test_ioredis(cluster: TlsCluster, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_certificates_change_under_load_without_a_failed_request(cluster: TlsCluster, tmp_path: Path) -> None:
-    """Also to those of another CA, which clients trust before it is used."""
+    """The new certificates may come from another CA, which clients trust before it is used."""
     successor = Authority(tmp_path / "successor.pem")
     both = tmp_path / "both.pem"
     both.write_bytes(cluster.authority.path.read_bytes() + successor.path.read_bytes())
@@ -251,7 +251,7 @@ def test_certificates_change_under_load_without_a_failed_request(cluster: TlsClu
     assert users.failures == []
 
 
-def test_clients_are_switched_over_on_one_port(node: Configured, tmp_path: Path) -> None:
+def test_clients_can_switch_to_tls_on_the_same_port(node: Configured, tmp_path: Path) -> None:
     authority = Authority(tmp_path / "ca.pem")
     authority.issue(tmp_path / "n1.pem", HOST)
     tls = f'tls_certificate = "{tmp_path / "n1.pem"}"\n'
@@ -287,7 +287,7 @@ def test_clients_are_switched_over_on_one_port(node: Configured, tmp_path: Path)
 
 
 def test_a_stop_waits_for_replies_and_not_for_idle_clients(node: Configured, tmp_path: Path) -> None:
-    """Idle ones do not confirm the end of a connection."""
+    """Idle clients do not confirm the close of a connection."""
     authority = Authority(tmp_path / "ca.pem")
     authority.issue(tmp_path / "n1.pem", HOST)
     node.write(f'tls_certificate = "{tmp_path / "n1.pem"}"\n')
@@ -310,7 +310,8 @@ def test_a_stop_waits_for_replies_and_not_for_idle_clients(node: Configured, tmp
 
 
 def test_handshakes_of_an_overloaded_node_are_completed_by_later_calls(node: Configured, tmp_path: Path) -> None:
-    """If each call began its own, the node would work for calls that have given up, and never complete one."""
+    """If each call began its own handshake, the node would work for calls that have timed out, and never complete
+    one."""
     authority = Authority(tmp_path / "ca.pem")
     authority.issue(tmp_path / "n1.pem", HOST)
     node.write(f'tls_certificate = "{tmp_path / "n1.pem"}"\n')
@@ -326,8 +327,8 @@ def test_handshakes_of_an_overloaded_node_are_completed_by_later_calls(node: Con
         assert db.status()["members"][0]["report"]["counters"].get("client_handshakes_failed", 0) == 0
 
 
-def test_an_expired_certificate(node: Configured, tmp_path: Path) -> None:
-    """The node starts, for it is needed as a replica."""
+def test_an_expired_certificate_is_reported(node: Configured, tmp_path: Path) -> None:
+    """The node still starts, because it is needed as a replica."""
     authority = Authority(tmp_path / "ca.pem")
     authority.issue(tmp_path / "n1.pem", HOST, expires_in_s=-1)
     node.write(f'tls_certificate = "{tmp_path / "n1.pem"}"\n')
@@ -338,7 +339,7 @@ def test_an_expired_certificate(node: Configured, tmp_path: Path) -> None:
     assert "n1.pem expired on" in node.process.log()
 
 
-def test_a_client_with_tls_learns_that_the_port_has_none(node: Configured) -> None:
+def test_a_client_with_tls_learns_that_the_port_does_not_use_tls(node: Configured) -> None:
     node.process.start()
     node.process.wait_for("ready")
     with pytest.raises(CallerError, match="this port does not accept TLS"):
@@ -347,8 +348,8 @@ def test_a_client_with_tls_learns_that_the_port_has_none(node: Configured) -> No
     assert b"this port does not accept TLS" in done.stderr
 
 
-def test_clients_with_certificates(node: Configured, tmp_path: Path) -> None:
-    """Health checks need none."""
+def test_clients_authenticate_with_certificates(node: Configured, tmp_path: Path) -> None:
+    """Health checks need no certificate."""
     authority = Authority(tmp_path / "ca.pem")
     authority.issue(tmp_path / "n1.pem", HOST)
     authority.issue(tmp_path / "client.pem", "client")
@@ -375,7 +376,7 @@ def test_clients_with_certificates(node: Configured, tmp_path: Path) -> None:
     assert b"this cluster needs a client certificate" in run_cli("status", *options).stderr
 
 
-def test_the_certificates_of_the_page(node: Configured, tmp_path: Path) -> None:
+def test_the_certificates_from_the_manual_work(node: Configured, tmp_path: Path) -> None:
     """Clients with the strictest checks accept them."""
     issue_certificates(tmp_path)
     node.write(f'tls_certificate = "{tmp_path / "node.pem"}"\ntls_key = "{tmp_path / "node.key"}"\n')

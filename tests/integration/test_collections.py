@@ -57,7 +57,7 @@ def test_a_map_reads_and_writes_like_a_dict(db: quorate.Client) -> None:
     assert dict(cart.items()) == cart.all()
 
 
-def test_changing_nothing_does_nothing(db: quorate.Client) -> None:
+def test_an_empty_update_does_nothing(db: quorate.Client) -> None:
     bucket = db.bucket("nothing")
     bucket.map("m").update({})
     bucket.sorted_set("z").update({})
@@ -65,7 +65,7 @@ def test_changing_nothing_does_nothing(db: quorate.Client) -> None:
     assert [bucket.ttl(key) for key in "msz"] == [None] * 3
 
 
-def test_another_type_is_named_with_what_reads_it(db: quorate.Client) -> None:
+def test_a_wrong_type_error_names_the_method_that_reads_the_key(db: quorate.Client) -> None:
     bucket = db.bucket("types")
     bucket.set("s").add("a")
     bucket.sorted_set("z").put("a", 1)
@@ -100,7 +100,7 @@ def test_every_type_has_a_lifetime(db: quorate.Client) -> None:
         bucket.expire("map", -1)
 
 
-def test_a_set_and_a_sorted_set(db: quorate.Client) -> None:
+def test_sets_and_sorted_sets_can_be_written_and_read(db: quorate.Client) -> None:
     tags = db.bucket("pages").set("tags")
     assert tags.add("a", "b", b"\xff") == 3
     assert tags.remove("b", "c") == 1
@@ -124,7 +124,7 @@ def test_a_set_and_a_sorted_set(db: quorate.Client) -> None:
     assert board.remove("bob", "alice") == 1
 
 
-def test_the_asynchronous_client_has_them_too(shared_cluster: Cluster) -> None:
+def test_the_asynchronous_client_has_collections_too(shared_cluster: Cluster) -> None:
     async def story() -> None:
         async with quorate.aio.connect(shared_cluster.address(2), timeout_ms=PATIENT_TIMEOUT_MS) as db:
             bucket = db.bucket("async")
@@ -157,7 +157,7 @@ class Http:
         return response.status, response.read().decode()
 
 
-def test_elements_over_http(shared_cluster: Cluster, db: quorate.Client) -> None:
+def test_elements_can_be_read_and_written_over_http(shared_cluster: Cluster, db: quorate.Client) -> None:
     ask = Http(shared_cluster.members[2].http_address)
     elements = "http/keys/cart/cells"
     assert ask("GET", f"{elements}/milk")[0] == 404
@@ -207,7 +207,7 @@ def test_elements_over_http_have_a_type_and_a_lifetime(shared_cluster: Cluster, 
     assert (status, json.loads(problem)["detail"][:40]) == (409, "the key holds a plain value, not a hash;")
 
 
-def test_a_number_that_was_counted_up_is_a_number(db: quorate.Client) -> None:
+def test_an_incremented_number_reads_as_a_number(db: quorate.Client) -> None:
     bucket = db.bucket("counted")
     bucket.put("w", 5)
     bucket.counter("w").increment(2)
@@ -217,7 +217,7 @@ def test_a_number_that_was_counted_up_is_a_number(db: quorate.Client) -> None:
     assert bucket.get("new").value == -0.5
 
 
-def test_typed_json_over_http(shared_cluster: Cluster, db: quorate.Client) -> None:
+def test_collections_can_be_written_and_read_as_json_over_http(shared_cluster: Cluster, db: quorate.Client) -> None:
     ask = Http(shared_cluster.members[0].http_address)
     kind = "application/vnd.quorate.hash+json"
     db.bucket("http").set("profile").add("old")

@@ -16,7 +16,7 @@ def disk_bytes(cluster: Cluster) -> int:
     return size_bytes
 
 
-def test_it_frees_the_space_of_deleted_values_and_keeps_the_rest(make_cluster: MakeCluster) -> None:
+def test_compact_frees_the_space_of_deleted_values_and_keeps_the_rest(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(1, patient=True)
     kept = os.urandom(1_000)
     with Link(cluster.address(1)) as link:

@@ -46,7 +46,7 @@ def play(request: pytest.FixtureRequest, nodes: Cluster) -> Iterator[Play]:
             names.delete(key)
 
 
-def test_a_put_whose_condition_is_not_met_raises_what_is_there(play: Play) -> None:
+def test_a_failed_condition_raises_an_error_with_the_current_value(play: Play) -> None:
     async def scenario(db: Any) -> None:
         names = db.bucket("names")
         with pytest.raises(ConditionNotMet, match="the key holds nothing") as nothing:
@@ -120,7 +120,7 @@ def test_one_client_holds_a_lock_and_its_tokens_grow(play: Play) -> None:
     play(scenario)
 
 
-def test_a_lock_that_was_lost_is_left_alone(play: Play) -> None:
+def test_a_client_does_not_release_a_lock_that_it_has_lost(play: Play) -> None:
     async def scenario(db: Any) -> None:
         names = db.bucket("names")
         lost = names.lock("lost", ttl=1)
@@ -153,7 +153,7 @@ def test_a_lock_that_was_lost_is_left_alone(play: Play) -> None:
     play(scenario)
 
 
-def test_a_block_ends_with_its_own_error(play: Play) -> None:
+def test_an_error_in_a_lock_block_is_not_replaced_by_the_lock(play: Play) -> None:
     async def scenario(db: Any) -> None:
         names = db.bucket("names")
         for error in (LockNotHeld, ZeroDivisionError):

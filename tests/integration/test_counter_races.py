@@ -40,7 +40,9 @@ def clients(shared_cluster: Cluster) -> Iterator[list[redis.Redis]]:
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
-def test_each_increment_is_taken_once(shared_cluster: Cluster, clients: list[redis.Redis], conflicts: str) -> None:
+def test_each_increment_is_returned_by_exactly_one_reset(
+    shared_cluster: Cluster, clients: list[redis.Redis], conflicts: str
+) -> None:
     """If the outcome of a reset is unknown, so is the sum. Such a race is repeated on a new key."""
     succeeded(shared_cluster, "bucket", "set", f"races-{conflicts}", f"conflicts={conflicts}", "ttl=600")
     answered(lambda: race(clients, f"races-{conflicts}:{uuid4()}", conflicts))

@@ -83,7 +83,7 @@ def test_a_node_that_has_lost_records_and_its_metadata_heals(make_cluster: MakeC
         until(lambda: link.command("SET", "decided:0", "n1 votes again"))
 
 
-def test_a_node_alone_keeps_the_rest_and_does_not_call_lost_keys_absent(make_cluster: MakeCluster) -> None:
+def test_a_lone_node_keeps_its_other_keys_and_does_not_report_lost_keys_as_absent(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(1)
     store = filled(cluster)
     harm(tables(store)[-1], "flip")

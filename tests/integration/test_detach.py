@@ -17,7 +17,7 @@ pytestmark = pytest.mark.integration
 
 
 def copies_of(cluster: Cluster) -> list[Path]:
-    """Of all directories, while the nodes run."""
+    """Copy all data directories while the nodes run."""
     found = []
     for member in cluster.members:
         directory = cluster.plan.data_path(member)
@@ -91,7 +91,7 @@ def test_copies_that_were_not_detached_are_refused(cluster: Cluster, staging: St
     assert cluster.cli("put", "b", "k", "v", "--w", "3").returncode == 0
 
 
-def test_what_it_refuses(tmp_path: Path) -> None:
+def test_detach_refuses_invalid_directories_and_options(tmp_path: Path) -> None:
     def said(*arguments: str) -> str:
         done = run_cli("detach", "--data", str(tmp_path), "--as", "staging", *arguments)
         assert done.returncode != 0

@@ -38,7 +38,7 @@ def test_exports_of_dynamodb_and_of_quorate_are_imported(shared_cluster: Cluster
     assert client.get_item(TableName="copy", Key=item(pk="Zoë"))["Item"] == items[0]
 
 
-def test_with_a_password_only_requests_that_a_user_has_signed_are_answered(make_cluster: MakeCluster) -> None:
+def test_with_a_password_only_signed_requests_are_answered(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(nodes=1, engine="memory", password="the cluster's password")
 
     def user(*arguments: str) -> bytes:

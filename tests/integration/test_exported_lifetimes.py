@@ -31,7 +31,7 @@ def fill(db: Redis, prefix: str) -> list[str]:
 
 
 @pytest.mark.parametrize("conflicts", ["none", pytest.param("siblings", marks=pytest.mark.slow)])
-def test_each_lifetime_stays_what_it_was(make_cluster: MakeCluster, tmp_path: Path, conflicts: str) -> None:
+def test_export_and_import_preserve_each_ttl(make_cluster: MakeCluster, tmp_path: Path, conflicts: str) -> None:
     cluster, path = make_cluster(1, patient=True), tmp_path / "export.jsonl"
     with Redis.from_url(f"redis://{cluster.address()}") as db:
         for bucket, ttl in {"b": 1_000, "imported": 5_000, "loaded": 5_000, "without": 0}.items():

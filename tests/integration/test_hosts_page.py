@@ -42,7 +42,7 @@ class Hosts:
             (path / f"h{host}").mkdir()
 
     def command(self, host: int, line: str) -> list[str]:
-        """What runs `line` of the page on h<host>."""
+        """Return the command that runs `line` of the page on h<host>."""
         words = line.replace("/var/lib/quorate", str(self._path / f"h{host}")).split()
         assert words[0] == "quorate"
         inside = ["unshare", "--mount", "--uts", "sh", "-c", SET_UP, "sh", str(self._path / f"hosts{host}"), f"h{host}"]
@@ -94,7 +94,7 @@ def commands(page: str) -> list[str]:
     return re.findall(r"^quorate \w.*$", (OPERATE / page).read_text(encoding="utf-8"), re.MULTILINE)
 
 
-def test_the_page_starts_a_cluster_adds_a_host_and_replaces_a_disk(hosts: Hosts) -> None:
+def test_the_manuals_commands_start_a_cluster_add_a_host_and_replace_a_disk(hosts: Hosts) -> None:
     start, status = commands("hosts.md")[:2]
     join, accept = commands("scale.md")[:2]
     for node in [hosts.start(host, start) for host in (1, 2, 3)]:

@@ -19,7 +19,7 @@ __all__ = ["many_files_here"]
 pytestmark = pytest.mark.integration
 
 
-def test_without_a_quorum_it_is_503_and_says_that_nothing_was_done(make_cluster: MakeCluster) -> None:
+def test_a_request_without_a_quorum_gets_503_and_is_reported_as_not_done(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     path = "/v1/buckets/carts/keys/alice"
     assert ask(cluster, 1, "PUT", path, b"milk").status == 204
@@ -38,7 +38,7 @@ def test_without_a_quorum_it_is_503_and_says_that_nothing_was_done(make_cluster:
     assert unready.json()["detail"] == "too few replicas can be reached. Not connected: n2, n3"
 
 
-def test_a_rolling_restart_can_go_by_readyz(make_cluster: MakeCluster) -> None:
+def test_readyz_can_pace_a_rolling_restart(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(patient=True)
     for number in (1, 2, 3):
         assert cluster.node(number).terminate() == 0
@@ -58,7 +58,7 @@ def test_a_rolling_restart_can_go_by_readyz(make_cluster: MakeCluster) -> None:
         assert [ask(cluster, other, "GET", "/readyz").status for other in others] == [200, 200]
 
 
-def test_a_write_that_replicas_may_have_is_504_and_says_so(make_cluster: MakeCluster) -> None:
+def test_a_write_with_an_unknown_outcome_gets_504(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     path = "/v1/buckets/carts/keys/alice"
     assert ask(cluster, 1, "PUT", path, b"milk").status == 204
@@ -80,14 +80,14 @@ def test_one_password_opens_both_ports(make_cluster: MakeCluster) -> None:
     assert ask(cluster, 1, "GET", "/readyz").status == 200
 
 
-def test_http_is_not_shown_to_other_machines_without_a_password(tmp_path: Path) -> None:
+def test_http_is_not_exposed_to_other_machines_without_a_password(tmp_path: Path) -> None:
     refused = run_cli("start", "--data", str(tmp_path / "n1"), "--new-cluster", "--http-listen", "0.0.0.0:7999")
     assert refused.returncode == 1
     assert b"http 0.0.0.0:7999" in refused.stderr
     assert not (tmp_path / "n1" / "identity.json").exists()
 
 
-def test_ten_times_as_many_connections_as_files_leave_the_store_alone(
+def test_ten_times_as_many_connections_as_files_do_not_harm_the_store(
     make_cluster: MakeCluster, many_files_here: None
 ) -> None:
     cluster = make_cluster(patient=True)
@@ -117,7 +117,7 @@ def test_ten_times_as_many_connections_as_files_leave_the_store_alone(
         assert ask(cluster, 1, "GET", f"/v1/buckets/files/keys/{group}-9").body == VALUE
 
 
-def test_a_node_that_stops_answers_what_was_begun(make_cluster: MakeCluster) -> None:
+def test_a_stopping_node_answers_the_requests_in_progress(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     host, port = cluster.members[0].http_address.split(":")
     with socket.create_connection((host, int(port)), timeout=EVENT_TIMEOUT_S) as begun:

@@ -56,7 +56,7 @@ def exported(cluster: Cluster, path: Path, node: int) -> dict[str, Any]:
 
 
 def assert_all_exported(cluster: Cluster, path: Path, node: int, rows: list[dict[str, Any]]) -> None:
-    """Every row is there, field by field, and nothing else; if not, say which keys, not a thousand rows."""
+    """Check that the export has exactly the rows, field by field. A failure lists only the keys."""
     held = exported(cluster, path, node)
     expected = {row["Package"]: row for row in rows}
     missing = [f"line {line}: {key}" for line, key in enumerate(expected, start=1) if key not in held]
@@ -84,7 +84,7 @@ def start_import() -> Iterator[Callable[..., subprocess.Popen[bytes]]]:
 
 
 def wait_for_progress(path: Path, process: subprocess.Popen[bytes], beyond: int = 0) -> int:
-    """Wait until the journal has rows beyond a line; gives the line that it is at."""
+    """Wait until the journal has rows beyond a line, and return the line that it has reached."""
     journal = path.with_name(path.name + ".quorate-import")
     while True:
         assert process.poll() is None, process.communicate()
@@ -97,7 +97,7 @@ def wait_for_progress(path: Path, process: subprocess.Popen[bytes], beyond: int 
             return line
 
 
-def test_what_was_imported_is_exported_field_by_field(shared_cluster: Cluster, tmp_path: Path) -> None:
+def test_an_export_matches_the_import_field_by_field(shared_cluster: Cluster, tmp_path: Path) -> None:
     cluster = shared_cluster
     rows = packages(ROWS)
     write_rows(tmp_path / "p.jsonl", rows)
@@ -138,7 +138,7 @@ def test_all_nodes_killed_while_importing_lose_nothing_that_was_acknowledged(
 
 
 def test_an_importer_that_is_killed_resumes(cluster: Cluster, tmp_path: Path, start_import: StartImport) -> None:
-    """And what clients have changed since then stays."""
+    """Changes that clients have made since the interruption stay."""
     rows = packages(ROWS)
     write_rows(tmp_path / "p.jsonl", rows)
     process = start_import(cluster, tmp_path / "p.jsonl", *SLOWLY)
@@ -159,7 +159,7 @@ def test_an_importer_that_is_killed_resumes(cluster: Cluster, tmp_path: Path, st
     assert_all_exported(cluster, tmp_path / "out.jsonl", 3, rows)
 
 
-def test_an_interrupted_importer_says_where_it_is(
+def test_an_interrupted_importer_reports_its_position(
     make_cluster: MakeCluster, tmp_path: Path, start_import: StartImport
 ) -> None:
     write_rows(tmp_path / "p.jsonl", packages(ROWS))
@@ -190,7 +190,7 @@ def test_an_importer_without_a_cluster_stops_with_5_and_keeps_its_journal(
     assert_all_exported(cluster, tmp_path / "out.jsonl", 3, rows)
 
 
-def test_rejected_rows_are_reported_and_the_rest_goes_in(shared_cluster: Cluster, tmp_path: Path) -> None:
+def test_rejected_rows_are_reported_and_the_rest_is_imported(shared_cluster: Cluster, tmp_path: Path) -> None:
     path = tmp_path / "mixed.jsonl"
     large = json.dumps({"id": "large", "text": "x" * (8 * 1024 * 1024)})
     path.write_text(f'{{"id": "a"}}\nbroken\n{{"name": "b"}}\n{large}\n{{"id": "z"}}\n')
@@ -206,7 +206,7 @@ def test_rejected_rows_are_reported_and_the_rest_goes_in(shared_cluster: Cluster
     assert shared_cluster.cli("get", "mixed", "z").stdout == b'{"id": "z"}'
 
 
-def test_csv(shared_cluster: Cluster, tmp_path: Path) -> None:
+def test_a_csv_file_is_imported(shared_cluster: Cluster, tmp_path: Path) -> None:
     path = tmp_path / "people.csv"
     path.write_text('email,name\na@x,"Al\nice"\nb@x,Bob,extra\n', encoding="utf-8")
     done = shared_cluster.cli("import", "people", str(path), "--key", "email")
@@ -255,7 +255,7 @@ def test_an_import_restores_what_was_exported(shared_cluster: Cluster, tmp_path:
         assert restored.map("map").all() == odd.map("map").all()
 
 
-def test_a_file_that_is_no_export_needs_a_key_field(shared_cluster: Cluster, tmp_path: Path) -> None:
+def test_a_file_that_is_not_an_export_needs_a_key_field(shared_cluster: Cluster, tmp_path: Path) -> None:
     path = tmp_path / "rows.jsonl"
     path.write_text('{"id": "a"}\n')
     done = shared_cluster.cli("import", "rows", str(path))
@@ -266,7 +266,7 @@ def test_a_file_that_is_no_export_needs_a_key_field(shared_cluster: Cluster, tmp
 def test_an_interrupted_import_of_an_export_resumes(
     cluster: Cluster, tmp_path: Path, start_import: StartImport
 ) -> None:
-    """Killed in the middle: no sibling is there twice, and none is missing."""
+    """After a kill in the middle, no sibling is duplicated or missing."""
     path = tmp_path / "conflicts.jsonl"
     value = {"content_type": "text/plain", "value": "x" * 100}
     lines = [{"key": f"k{n}", "siblings": [{**value, "value": f"{n}-{each}"} for each in range(3)]} for n in range(400)]
@@ -284,7 +284,9 @@ def test_an_interrupted_import_of_an_export_resumes(
     assert found == {line["key"]: sorted(each["value"] for each in line["siblings"]) for line in lines}
 
 
-def test_a_misspelled_bucket_replaces_no_export(shared_cluster: Cluster, tmp_path: Path) -> None:
+def test_exporting_a_misspelled_bucket_does_not_overwrite_an_earlier_export(
+    shared_cluster: Cluster, tmp_path: Path
+) -> None:
     path = tmp_path / "cities.jsonl"
     path.write_text("earlier")
     assert shared_cluster.cli("export", "ctiies", str(path)).returncode == 4
@@ -294,7 +296,9 @@ def test_a_misspelled_bucket_replaces_no_export(shared_cluster: Cluster, tmp_pat
     assert shared_cluster.cli("export", "ctiies", "--allow-empty").returncode == 0
 
 
-def test_a_deleted_bucket_with_properties_replaces_no_export(shared_cluster: Cluster, tmp_path: Path) -> None:
+def test_exporting_a_deleted_bucket_with_properties_does_not_overwrite_an_earlier_export(
+    shared_cluster: Cluster, tmp_path: Path
+) -> None:
     path = tmp_path / "towns.jsonl"
     for command in (("bucket", "set", "towns", "ttl=600"), ("put", "towns", "k", "v"), ("export", "towns", str(path))):
         assert shared_cluster.cli(*command).returncode == 0
@@ -306,7 +310,9 @@ def test_a_deleted_bucket_with_properties_replaces_no_export(shared_cluster: Clu
     assert (shared_cluster.cli("export", "towns", str(path), "--allow-empty").returncode, path.read_text()) == (0, "")
 
 
-def test_a_table_that_is_gone_replaces_no_export(shared_cluster: Cluster, tmp_path: Path) -> None:
+def test_exporting_a_deleted_table_does_not_overwrite_an_earlier_export(
+    shared_cluster: Cluster, tmp_path: Path
+) -> None:
     path = tmp_path / "orders.jsonl"
     path.write_text("earlier")
     # A deleted table leaves its bucket's properties behind.

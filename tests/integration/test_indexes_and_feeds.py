@@ -63,7 +63,7 @@ def check_partial_results(cluster, users):
         assert b"grace" in done.stdout and b"may be missing" in done.stderr
 
 
-def test_indexes_and_feeds_in_every_interface(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_indexes_and_feeds_work_in_every_interface(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = make_cluster(3, patient=True)
     with quorate.connect(cluster.addresses, timeout_ms=30_000) as client:
         users = client.bucket("users")
@@ -109,7 +109,7 @@ def test_indexes_and_feeds_in_every_interface(make_cluster: MakeCluster, tmp_pat
 
 
 @pytest.mark.extended
-def test_an_idle_follower_waits_at_a_node(make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_idle_feed_reader_waits_at_the_node(make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, reads = make_cluster(3, patient=True), Mock(wraps=asynchronous_indexes.changes_command)
     monkeypatch.setattr(asynchronous_indexes, "changes_command", reads)
 

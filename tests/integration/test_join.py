@@ -24,7 +24,7 @@ pytestmark = pytest.mark.integration
 
 
 def ask(address: str, path: str) -> tuple[int, dict[str, Any]]:
-    """Status and document of a GET, as a probe sends it that knows the node by another name."""
+    """Return the status and document of a GET from a probe that knows the node by another name."""
     connection = http.client.HTTPConnection(address, timeout=EVENT_TIMEOUT_S)
     connection.request("GET", path, headers={"Host": "n4.example.org"})
     response = connection.getresponse()
@@ -101,7 +101,7 @@ def test_a_node_waits_is_joined_serves_leaves_and_never_returns(newcomer: tuple[
 
 
 def test_a_node_that_was_removed_while_it_was_away_hands_over_and_stops(make_cluster: MakeCluster) -> None:
-    """N1, that is: all the others should have dialled it, and nobody does any more."""
+    """The node is n1, which the others would normally dial, but no longer do."""
     cluster = make_cluster(4, "rocksdb")
     # A node serves once it has asked all others whether anything was decided; from then on it votes as well.
     for number in range(1, 5):
@@ -117,7 +117,7 @@ def test_a_node_that_was_removed_while_it_was_away_hands_over_and_stops(make_clu
     assert "has left cluster" in refused(data)
 
 
-def test_a_member_that_is_started_elsewhere_is_found_there(make_cluster: MakeCluster) -> None:
+def test_a_member_that_restarts_at_a_new_address_is_found(make_cluster: MakeCluster) -> None:
     """It has the lowest number, so the others would have to dial it, and do not know where."""
     cluster = make_cluster(3, patient=True)
     assert cluster.node(1).terminate() == 0

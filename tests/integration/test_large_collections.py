@@ -40,7 +40,9 @@ def run(cluster: Cluster, *words: str) -> bytes:
     return done.stdout
 
 
-def test_they_come_back_from_a_backup_and_from_an_export(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_large_collections_are_restored_from_a_backup_and_from_an_export(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
     cluster = make_cluster(1, patient=True)
     for bucket in ("b", "imported"):
         run(cluster, "bucket", "set", bucket, "conflicts=none")

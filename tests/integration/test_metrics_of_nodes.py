@@ -58,7 +58,7 @@ def test_every_request_is_counted_by_the_node_that_coordinated_it(shared_cluster
     assert owned == shared_cluster.plan.cluster.ring.partitions
 
 
-def test_a_status_has_latencies_and_requests(shared_cluster: Cluster) -> None:
+def test_status_reports_latencies_and_request_counts(shared_cluster: Cluster) -> None:
     assert shared_cluster.cli("put", "metrics", "a", "value").returncode == 0
     status = json.loads(shared_cluster.cli("status", "--json").stdout)
     reports = [member["report"] for member in status["members"]]

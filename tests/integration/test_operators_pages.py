@@ -34,7 +34,7 @@ def scripts(page: Path) -> list[str]:
 
 
 def here(command: str, cluster: Cluster, etc: Path) -> str:
-    """`command` for the cluster under test; 127.0.0.1 is the host of its first node."""
+    """Adapt `command` to the cluster under test, whose first node has the host 127.0.0.1."""
 
     def address(found: re.Match[str]) -> str:
         return str(getattr(cluster.members[int(found[1] or 1) - 1], PORTS[found[2]]))
@@ -45,19 +45,19 @@ def here(command: str, cluster: Cluster, etc: Path) -> str:
 
 
 def with_program(folder: Path) -> dict[str, str]:
-    """Put a `quorate` into `folder`; gives the environment in which it is found."""
+    """Put a `quorate` command into `folder`, and return an environment that finds it."""
     program = folder / "quorate"
     program.write_text(f'#!/bin/sh\nexec {sys.executable} -m quorate.cli.main "$@"\n')
     program.chmod(0o755)
     return {**ENVIRONMENT, "PATH": f"{folder}:{os.environ['PATH']}", "PYTHONPATH": os.pathsep.join(sys.path)}
 
 
-def test_there_are_commands() -> None:
+def test_the_operator_pages_contain_commands() -> None:
     assert sum(len(scripts(page)) for page in PAGES) >= 10
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_commands_run(page: Path, shared_cluster: Cluster, tmp_path: Path) -> None:
+def test_the_commands_on_the_operator_pages_run(page: Path, shared_cluster: Cluster, tmp_path: Path) -> None:
     (tmp_path / "quorate.toml").write_text('log_format = "json"\n')
     (tmp_path / "secrets").write_text(f"QUORATE_SECRET={shared_cluster.plan.cluster.secret}\n")
     environment = {**with_program(tmp_path), "QUORATE_NODE": ",".join(shared_cluster.addresses)}

@@ -48,7 +48,8 @@ class Hosts:
         return node
 
     def run(self, page: str, command: str, **replaced: str) -> str:
-        """What a command of a page prints; it must succeed. `replaced`: what has another name here."""
+        """Run a command of a page, which must succeed, and return its output. `replaced` maps names that differ
+        here."""
         here = command
         for name, other in replaced.items():
             here = re.sub(rf"\b{name}\b", other, here)
@@ -81,7 +82,7 @@ def hosts(tmp_path: Path) -> Iterator[Hosts]:
             node.close()
 
 
-def test_the_life_of_a_cluster(hosts: Hosts, tmp_path: Path) -> None:
+def test_the_manuals_commands_take_a_cluster_from_its_start_to_replacing_a_host(hosts: Hosts, tmp_path: Path) -> None:
     for host in (1, 2, 3):
         hosts.start(host, "hosts.md", "quorate start --data /var/lib/quorate --peers h1:7601,h2:7601,h3:7601")
     for host in (1, 2, 3):

@@ -70,7 +70,7 @@ def test_a_restore_loads_whole_transactions_or_nothing(make_cluster: MakeCluster
         run(other, "restore", folder, "--replace", "--incomplete", ACCEPT)
 
 
-def test_a_node_that_was_given_up_keeps_its_transactions_until_it_is_told(make_cluster: MakeCluster) -> None:
+def test_a_removed_node_withholds_its_transactions_until_the_operator_accepts_them(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(4)
     stock(cluster)
     with client(cluster) as db:

@@ -91,7 +91,7 @@ class Side:
 
 @pytest.fixture(scope="module")
 def sides() -> Iterator[tuple[Side, Side]]:
-    """Two connected namespaces; skips the test where they cannot be had."""
+    """Create two connected network namespaces, or skip the test if that is impossible."""
     if os.geteuid() != 0:
         pytest.skip("network namespaces need root")
     need("ip")
@@ -155,7 +155,7 @@ def split(sides: tuple[Side, Side], tmp_path_factory: pytest.TempPathFactory) ->
         cluster.close()
 
 
-def test_both_halves_take_writes_and_nothing_is_lost(sides: tuple[Side, Side], split: Cluster) -> None:
+def test_both_sides_of_a_partition_accept_writes_and_lose_none(sides: tuple[Side, Side], split: Cluster) -> None:
     left, right = sides
     a = left.do(lambda: Link(split.address(1), PASSWORD))
     b = right.do(lambda: Link(split.address(3), PASSWORD))
@@ -259,7 +259,7 @@ def all_together(work: Callable[[int], None], times: int = 1) -> None:
 
 
 def on_both_sides(link: Link, key: str) -> bool:
-    """Has each side a replica of `key`? A side without one knows no members, so it cannot remove any."""
+    """Return whether each side has a replica of `key`. A side without one knows no members, so it cannot remove any."""
     replicas = {replica["node"] for replica in link.document("KV.WHERE", key)["replicas"]}
     return bool(replicas & {"n1", "n2"})
 
@@ -269,7 +269,7 @@ def values(link: Link, key: str) -> list[Any]:
 
 
 def seen_down(link: Link) -> set[str]:
-    """Whom the asked node takes for down."""
+    """Return the nodes that the queried node considers down."""
     document = link.document("KV.STATUS")
     reports = {member["name"]: member["report"] for member in document["members"]}
     peers = reports[document["seen_by"]]["peers"]

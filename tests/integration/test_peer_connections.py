@@ -1,4 +1,4 @@
-"""One connection a peer: which of two stays, who may replace it, and members that leave or move meanwhile."""
+"""There is one connection for each peer: which of two stays, what may replace it, and members that leave or move."""
 
 from __future__ import annotations
 
@@ -42,8 +42,9 @@ def test_the_newest_connection_replaces_the_older(run: Callable[[Any], None]) ->
     run(main())
 
 
-def test_a_member_removed_while_it_is_replaced_does_not_get_in(run: Callable[[Any], None]) -> None:
-    """The handler, told that the older connection is lost, removes the member whose newer one is just being let in."""
+def test_a_member_removed_while_its_connection_is_replaced_is_refused(run: Callable[[Any], None]) -> None:
+    """When the handler learns that the older connection is lost, it removes the member whose newer one is being
+    admitted."""
 
     async def main() -> None:
         both = members()
@@ -63,7 +64,7 @@ def test_a_member_removed_while_it_is_replaced_does_not_get_in(run: Callable[[An
     run(main())
 
 
-def test_an_unproven_connection_replaces_nothing(run: Callable[[Any], None]) -> None:
+def test_an_unauthenticated_connection_replaces_no_other(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         peer = Peer(1, members())
         async with started(peer) as log:
@@ -84,8 +85,8 @@ def test_an_unproven_connection_replaces_nothing(run: Callable[[Any], None]) -> 
     run(main())
 
 
-def test_a_member_removed_during_its_handshake_does_not_get_in(run: Callable[[Any], None]) -> None:
-    """The hello was judged by an older ring than the proof."""
+def test_a_member_removed_during_its_handshake_is_refused(run: Callable[[Any], None]) -> None:
+    """The hello was checked against an older ring than the proof."""
 
     async def main() -> None:
         both = members()
@@ -105,7 +106,7 @@ def test_a_member_removed_during_its_handshake_does_not_get_in(run: Callable[[An
 
 
 def test_a_late_attempt_does_not_replace_a_good_connection(run: Callable[[Any], None]) -> None:
-    """Else each replacement would look to the dialer like a loss, and it would go on dialling for ever."""
+    """Otherwise each replacement would look like a loss to the dialer, which would keep dialling forever."""
 
     async def main() -> None:
         both = members()
@@ -123,7 +124,7 @@ def test_a_late_attempt_does_not_replace_a_good_connection(run: Callable[[Any], 
 
 
 @pytest.mark.sources
-def test_of_two_that_dial_each_other_the_connection_of_the_higher_number_stays(
+def test_when_two_nodes_dial_each_other_the_higher_numbers_connection_stays(
     run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If each side kept the newest one that it sees, both connections would be lost."""
@@ -149,7 +150,7 @@ def test_of_two_that_dial_each_other_the_connection_of_the_higher_number_stays(
 
 @pytest.mark.sources
 @pytest.mark.parametrize("lead_iterations", [0, 2, 5, 10, 1_000])
-def test_a_delayed_attempt_ends_no_connection_that_is_in_use(
+def test_a_delayed_attempt_closes_no_connection_that_is_in_use(
     run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch, lead_iterations: int
 ) -> None:
     """While a link is cut, both sides dial. When it heals, their attempts succeed one after the other."""

@@ -1,4 +1,5 @@
-"""Peers that do not read, that stand still, and that leave: what is bounded, noticed and delivered."""
+"""Peers that stop reading, pause or leave: buffers stay bounded, the failure is noticed, and queued messages are
+sent."""
 
 from __future__ import annotations
 
@@ -54,7 +55,7 @@ def test_a_peer_that_does_not_read_is_sent_a_bounded_amount(run: Callable[[Any],
 
 
 def test_a_stopped_process_is_noticed_and_comes_back(run: Callable[[Any], None]) -> None:
-    """Its kernel goes on accepting and acknowledging: that is no sign of life."""
+    """The peer's kernel keeps accepting and acknowledging data, which does not show that the process runs."""
 
     async def main() -> None:
         both = members()
@@ -98,8 +99,9 @@ asyncio.run(main())
 """
 
 
-def test_our_own_stall_is_not_the_peers_silence(run: Callable[[Any], None]) -> None:
-    """The loop of both stands still for longer than the time limit; what arrived meanwhile is read before judging."""
+def test_our_own_stall_is_not_mistaken_for_a_silent_peer(run: Callable[[Any], None]) -> None:
+    """The loop of both sides stalls beyond the time limit. Data that arrived meanwhile is read before the timeout
+    check."""
 
     async def main() -> None:
         both = members()
@@ -117,7 +119,7 @@ def test_our_own_stall_is_not_the_peers_silence(run: Callable[[Any], None]) -> N
     run(main())
 
 
-def test_what_was_queued_leaves_before_the_end(run: Callable[[Any], None]) -> None:
+def test_queued_messages_are_sent_before_closing(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         both = members()
         low, high = Peer(1, both), Peer(2, both)

@@ -1,4 +1,5 @@
-"""Whom the peer port lets in beside the members of its ring: candidates, members of newer rings, and who lingers."""
+"""The peer port also admits candidates, members of newer rings, and removed members that are still handing over
+data."""
 
 from __future__ import annotations
 
@@ -51,7 +52,7 @@ async def raw_candidate(peer: Peer) -> RawPeer:
 # Candidates.
 
 
-def test_a_candidate_is_heard_and_answered_and_is_no_peer(run: Callable[[Any], None]) -> None:
+def test_a_candidate_gets_an_answer_but_does_not_become_a_peer(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         peer = Peer(1, members())
         peer.handler.answer = REPLY
@@ -68,8 +69,9 @@ def test_a_candidate_is_heard_and_answered_and_is_no_peer(run: Callable[[Any], N
 
 
 @pytest.mark.sources
-def test_who_is_between_a_candidate_and_a_member_cannot_pose_as_the_candidate(run: Callable[[Any], None]) -> None:
-    """It knows the cluster secret, so the candidate takes it for a member. The members' key is not for it."""
+def test_a_man_in_the_middle_cannot_pose_as_the_candidate(run: Callable[[Any], None]) -> None:
+    """The attacker knows the cluster secret, so the candidate treats it as a member. It must not get the members'
+    key."""
 
     async def main() -> None:
         private = "5a" * 32
@@ -94,7 +96,7 @@ def test_who_is_between_a_candidate_and_a_member_cannot_pose_as_the_candidate(ru
 
 
 def test_a_candidate_asks_once_on_a_connection(run: Callable[[Any], None]) -> None:
-    """Else a few connections could keep a member so busy that its clients wait."""
+    """Otherwise a few connections could keep a member so busy that its clients wait."""
 
     async def main() -> None:
         peer = Peer(1, members())
@@ -172,7 +174,7 @@ def test_candidates_are_bounded_and_silent_ones_are_dropped(
 # Members of newer rings.
 
 
-def test_a_newcomer_is_a_peer_and_stays_one_when_its_ring_comes(run: Callable[[Any], None]) -> None:
+def test_a_new_member_stays_connected_when_its_ring_arrives(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         three = members(3)
         low, new = Peer(1, three, knows=three[:2]), Peer(3, three)
@@ -191,7 +193,7 @@ def test_a_newcomer_is_a_peer_and_stays_one_when_its_ring_comes(run: Callable[[A
     run(main())
 
 
-def test_a_newcomer_whose_number_turns_out_to_be_nobodys_is_disconnected(run: Callable[[Any], None]) -> None:
+def test_a_new_member_whose_number_is_not_in_the_ring_is_disconnected(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         three = members(3)
         low, new = Peer(1, three, knows=three[:2]), Peer(3, three)
@@ -207,7 +209,7 @@ def test_a_newcomer_whose_number_turns_out_to_be_nobodys_is_disconnected(run: Ca
 # Members that were removed.
 
 
-def test_who_lingers_keeps_its_connection_for_as_long_as_it_does(run: Callable[[Any], None]) -> None:
+def test_a_departing_member_keeps_its_connection_until_it_has_finished(run: Callable[[Any], None]) -> None:
     """A member that has left may have hints to hand over."""
 
     async def main() -> None:
@@ -230,7 +232,7 @@ def test_who_lingers_keeps_its_connection_for_as_long_as_it_does(run: Callable[[
     run(main())
 
 
-def test_a_removed_node_is_told_once_though_it_tries_on(run: Callable[[Any], None]) -> None:
+def test_a_removed_node_is_notified_once_although_it_keeps_retrying(run: Callable[[Any], None]) -> None:
     """It comes back with the ring of its former incarnation."""
 
     async def main() -> None:
@@ -266,7 +268,7 @@ def test_a_removed_node_that_nobody_dials_finds_out_as_well(run: Callable[[Any],
     run(main())
 
 
-def test_a_dialler_at_the_door_cannot_remove_a_member(run: Callable[[Any], None]) -> None:
+def test_an_incoming_connection_cannot_remove_a_member(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         both = members()
         peer = Peer(1, both)
@@ -287,10 +289,10 @@ def test_a_dialler_at_the_door_cannot_remove_a_member(run: Callable[[Any], None]
     run(main())
 
 
-def test_whoever_listens_at_the_address_of_a_member_cannot_remove_those_that_dial_it(
+def test_a_listener_at_a_members_address_cannot_remove_the_nodes_that_dial_it(
     run: Callable[[Any], None],
 ) -> None:
-    """A refusal without proof of the secret is a line in the log, and no more."""
+    """A refusal without proof of the secret is only logged."""
 
     async def main() -> None:
         both = members()
@@ -317,7 +319,7 @@ def moved(member: Member, elsewhere: Member) -> Member:
     return msgspec.structs.replace(member, peer_address=elsewhere.peer_address)
 
 
-def test_a_node_that_is_not_where_the_ring_says_dials_all(run: Callable[[Any], None]) -> None:
+def test_a_node_at_a_different_address_than_in_the_ring_dials_all_members(run: Callable[[Any], None]) -> None:
     """Its time is moved by hand, so it would never dial the higher number reluctantly."""
 
     async def main() -> None:
@@ -348,7 +350,7 @@ def test_nodes_that_have_all_moved_at_once_meet_at_the_address_that_they_are_giv
     run(main())
 
 
-def test_nodes_that_know_all_new_addresses_but_not_whose_they_are_find_each_other(run: Callable[[Any], None]) -> None:
+def test_nodes_find_each_other_from_an_unlabelled_list_of_new_addresses(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         before, here = members(6), members(6)[::-1]
         here = [moved(one, elsewhere) for one, elsewhere in zip(before, here, strict=True)]
@@ -364,7 +366,7 @@ def test_nodes_that_know_all_new_addresses_but_not_whose_they_are_find_each_othe
     run(main())
 
 
-def test_a_node_dials_all_as_soon_as_the_ring_has_it_elsewhere_and_not_any_more_when_it_is_right(
+def test_a_node_dials_all_members_only_while_the_ring_has_its_address_wrong(
     run: Callable[[Any], None],
 ) -> None:
     async def main() -> None:
@@ -390,7 +392,7 @@ def test_a_node_dials_all_as_soon_as_the_ring_has_it_elsewhere_and_not_any_more_
     run(main())
 
 
-def test_the_loss_of_a_connection_that_the_peer_had_opened_is_heard_of_by_the_reluctant_dialer(
+def test_the_passive_side_notices_the_loss_of_a_connection_that_its_peer_opened(
     run: Callable[[Any], None],
 ) -> None:
     async def main() -> None:
@@ -414,8 +416,10 @@ def test_the_loss_of_a_connection_that_the_peer_had_opened_is_heard_of_by_the_re
 @pytest.mark.parametrize(
     ("at", "given"), [("127.0.0.1:7602", True), ("localhost:7602", True), ("192.0.2.7:7602", False)]
 )
-def test_a_member_gets_its_identity_back_only_where_it_is(run: Callable[[Any], None], at: str, given: bool) -> None:
-    """Else whoever knows the cluster secret takes the place of a member that is down."""
+def test_a_member_gets_its_identity_back_only_at_its_own_address(
+    run: Callable[[Any], None], at: str, given: bool
+) -> None:
+    """Otherwise anyone with the cluster secret could take the place of a member that is down."""
 
     async def main() -> None:
         both = members()
@@ -436,8 +440,8 @@ def test_a_member_gets_its_identity_back_only_where_it_is(run: Callable[[Any], N
 # When a key was replaced.
 
 
-def test_who_is_no_member_has_to_prove_the_new_key(run: Callable[[Any], None]) -> None:
-    """Else the key from the disk of a removed node would be good for the next one: peers are told the newest ring."""
+def test_a_node_that_is_not_a_member_must_prove_the_new_key(run: Callable[[Any], None]) -> None:
+    """Otherwise the key on a removed node's disk would reveal the next key, because peers are sent the newest ring."""
 
     async def main() -> None:
         known = members(3)

@@ -1,4 +1,4 @@
-"""Who is not let in at the peer port: both sides say why, once, and strangers cost a bounded amount."""
+"""When the peer port refuses a connection, both sides log the reason once, and strangers use bounded resources."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def test_a_redis_client_on_the_peer_port_is_cut_off(run: Callable[[Any], None]) 
     run(main())
 
 
-def test_a_silent_stranger_is_cut_off_in_time(run: Callable[[Any], None]) -> None:
+def test_a_silent_stranger_is_disconnected_in_time(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         by_hand = ManualTime()
         peer = Peer(1, members(), scheduler=by_hand)
@@ -118,8 +118,8 @@ def test_a_silent_stranger_is_cut_off_in_time(run: Callable[[Any], None]) -> Non
 
 
 @pytest.mark.sources
-def test_strangers_are_bounded(run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch) -> None:
-    """Connections that say nothing are bounded. The oldest of them make room for newer ones."""
+def test_unauthenticated_connections_are_bounded(run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch) -> None:
+    """The number of silent connections is bounded. The oldest are closed to admit newer ones."""
 
     async def main() -> None:
         peer = Peer(1, members())

@@ -42,7 +42,7 @@ def test_a_copy_beside_its_original_is_refused_and_told_what_to_do(run: Callable
     run(main())
 
 
-def test_a_restart_replaces_a_connection_that_does_not_know_yet_that_it_is_dead(run: Callable[[Any], None]) -> None:
+def test_a_restarted_node_replaces_its_stale_connection(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         known = members()
         host, before, after = Peer(1, known), second(known, incarnation=5), second(known, incarnation=9)
@@ -74,7 +74,7 @@ def test_an_earlier_process_that_comes_back_is_told_of_the_later_one(run: Callab
     run(main())
 
 
-def test_an_original_that_others_know_is_not_ended_by_a_copy_that_came_between(run: Callable[[Any], None]) -> None:
+def test_a_known_original_is_not_stopped_by_a_copy_that_connected_in_between(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         known = members(3)
         host, original, other, copy = Peer(1, known), Peer(2, known), Peer(3, known), second(known, incarnation=9)
@@ -89,7 +89,7 @@ def test_an_original_that_others_know_is_not_ended_by_a_copy_that_came_between(r
     run(main())
 
 
-def test_a_peer_whose_store_does_not_fit_is_refused_and_told_why(run: Callable[[Any], None]) -> None:
+def test_a_peer_whose_store_does_not_match_is_refused_with_the_reason(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         both = members()
         low, high = Peer(1, both), Peer(2, both)

@@ -71,7 +71,7 @@ def test_a_connection_is_encrypted_with_tls_1_3(run: Callable[[Any], None]) -> N
     run(main())
 
 
-def test_an_older_version_is_refused(run: Callable[[Any], None]) -> None:
+def test_an_older_tls_version_is_refused(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         peer = Peer(1, members())
         old = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -86,7 +86,7 @@ def test_an_older_version_is_refused(run: Callable[[Any], None]) -> None:
 
 
 @pytest.mark.sources
-def test_those_who_say_nothing_make_room_for_those_who_come_later(
+def test_silent_connections_are_dropped_to_admit_newer_ones(
     run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The limit applies before anything is encrypted."""

@@ -1,4 +1,4 @@
-"""The TCP transport's outer faces: starting, cutting what is sent into frames, injected faults, its small parts."""
+"""The TCP transport: starting, splitting messages into frames, injected faults and helper classes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.transport_peers import Peer, members, peer_states, started
 pytestmark = pytest.mark.integration
 
 
-def test_a_port_in_use_refuses_to_start(run: Callable[[Any], None]) -> None:
+def test_the_transport_refuses_to_start_on_a_port_in_use(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         both = members(1) * 2
         first, second = Peer(1, both), Peer(1, both)
@@ -39,7 +39,9 @@ def test_a_port_in_use_refuses_to_start(run: Callable[[Any], None]) -> None:
 @pytest.mark.parametrize(
     ("address", "words"), [("203.0.113.7:7601", "address of this machine"), ("nonsense", "not an address")]
 )
-def test_an_address_that_cannot_be_bound_refuses_to_start(run: Callable[[Any], None], address: str, words: str) -> None:
+def test_the_transport_refuses_to_start_on_an_address_that_cannot_be_bound(
+    run: Callable[[Any], None], address: str, words: str
+) -> None:
     async def main() -> None:
         with pytest.raises(StartupError, match=words):
             await Peer(1, [make_member(1, address)]).transport.start()
@@ -51,7 +53,7 @@ def test_an_address_that_cannot_be_bound_refuses_to_start(run: Callable[[Any], N
 
 
 def test_the_welcome_to_another_region_is_not_compressed(run: Callable[[Any], None]) -> None:
-    """The dialer only expands frames of peers that it has let in."""
+    """The dialer decompresses only frames of peers that it has admitted."""
 
     async def main() -> None:
         both = [msgspec.structs.replace(member, region=f"r{member.number}") for member in members()]
@@ -68,7 +70,7 @@ def test_the_welcome_to_another_region_is_not_compressed(run: Callable[[Any], No
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
-def test_what_a_turn_sends_is_one_frame(run: Callable[[Any], None]) -> None:
+def test_the_messages_of_one_loop_turn_share_one_frame(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         both = members()
         low, high = Peer(1, both), Peer(2, both)
@@ -89,7 +91,7 @@ def test_what_a_turn_sends_is_one_frame(run: Callable[[Any], None]) -> None:
     run(main())
 
 
-def test_a_turn_of_more_than_a_frame_is_split(run: Callable[[Any], None]) -> None:
+def test_messages_that_exceed_one_frame_are_split(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         both = members()
         low, high = Peer(1, both), Peer(2, both)
@@ -172,7 +174,7 @@ def test_the_reconnect_delay_grows_within_its_bounds() -> None:
     assert reconnect_delay_ms(3, 0.9) > reconnect_delay_ms(3, 0.1), "jitter"
 
 
-def test_a_once_log_is_bounded_and_forgets_on_demand() -> None:
+def test_the_log_of_unique_messages_is_bounded_and_can_be_reset() -> None:
     once = OnceLog(capacity=2)
     assert once.first("a", "x") and once.first("a", "y")
     assert not once.first("a", "x")

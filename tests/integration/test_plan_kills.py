@@ -1,5 +1,6 @@
-"""kill -9 while members change, on real processes: whoever dies, the plan comes to its end, or is taken back, and every
-acknowledged write is there."""
+"""If any process is killed during a membership change, the plan finishes or is aborted, and no acknowledged write is
+lost.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +41,7 @@ class Writer:
         self.acknowledged[key] = self._number
 
     def check(self) -> None:
-        """Every acknowledged write is there, as soon as those who were away or slow have their hints."""
+        """Check that every acknowledged write is readable once the absent or slow nodes have their hints."""
         eventually("every acknowledged write is there", lambda: self._missing() == [])
 
     def _missing(self) -> list[str]:
@@ -71,7 +72,7 @@ def joining(make_cluster: MakeCluster) -> Iterator[tuple[Cluster, Newcomer, Writ
 
 
 def begin(cluster: Cluster, node: int) -> subprocess.Popen[bytes]:
-    """`quorate join n4`, under way."""
+    """Start `quorate join n4`, without waiting for its end."""
     address = cluster.members[node - 1].client_address
     command = [*QUORATE, "join", "n4", "--yes", "--json", "--node", address]
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=ENVIRONMENT)
@@ -97,12 +98,12 @@ def finished(cluster: Cluster, node: int) -> None:
 
 
 def names(cluster: Cluster, node: int) -> list[str]:
-    """The members, as a node says; none if it does not answer."""
+    """Return the members according to a node, or none if it does not answer."""
     done = run_cli("members", "--json", "--node", cluster.members[node - 1].client_address)
     return [member["name"] for member in json.loads(done.stdout)["members"]] if done.returncode == 0 else []
 
 
-def test_the_newcomer_dies_and_goes_on_where_it_was(joining: tuple[Cluster, Newcomer, Writer]) -> None:
+def test_a_killed_newcomer_resumes_its_join(joining: tuple[Cluster, Newcomer, Writer]) -> None:
     cluster, node, writer = joining
     command = held_plan(cluster, node, 2)
     node.process.cont()
@@ -120,7 +121,7 @@ def test_the_newcomer_dies_and_goes_on_where_it_was(joining: tuple[Cluster, Newc
     writer.check()
 
 
-def test_a_newcomer_that_dies_is_taken_back_and_may_try_again(joining: tuple[Cluster, Newcomer, Writer]) -> None:
+def test_the_join_of_a_dead_newcomer_is_aborted_and_can_be_repeated(joining: tuple[Cluster, Newcomer, Writer]) -> None:
     cluster, node, writer = joining
     command = held_plan(cluster, node, 2)
     node.process.kill()
@@ -140,7 +141,9 @@ def test_a_newcomer_that_dies_is_taken_back_and_may_try_again(joining: tuple[Clu
 
 
 @pytest.mark.parametrize("victim", [pytest.param(1, marks=pytest.mark.slow), 2])
-def test_whoever_proposed_the_plan_or_fills_it_dies(joining: tuple[Cluster, Newcomer, Writer], victim: int) -> None:
+def test_a_plan_survives_the_death_of_its_proposer_or_of_a_data_source(
+    joining: tuple[Cluster, Newcomer, Writer], victim: int
+) -> None:
     """n1 is the node that the command was given to, n2 one of the sources."""
     cluster, node, writer = joining
     held_plan(cluster, node, 3)
@@ -155,7 +158,7 @@ def test_whoever_proposed_the_plan_or_fills_it_dies(joining: tuple[Cluster, Newc
 
 
 @pytest.mark.slow
-def test_a_node_dies_between_the_stages(joining: tuple[Cluster, Newcomer, Writer]) -> None:
+def test_a_plan_survives_the_death_of_a_node_between_its_stages(joining: tuple[Cluster, Newcomer, Writer]) -> None:
     cluster, node, writer = joining
     held_plan(cluster, node, 3)
     node.process.cont()

@@ -1,4 +1,4 @@
-"""SIGHUP: a running node goes by its changed configuration file, or says what is in the way."""
+"""On SIGHUP, a running node applies its changed configuration file, or reports why it cannot."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def node(tmp_path: Path) -> Iterator[Configured]:
     made.process.close()
 
 
-def test_limits_names_and_the_log_change_at_once(node: Configured) -> None:
+def test_limits_host_names_and_log_settings_change_immediately(node: Configured) -> None:
     assert node.put(2_000) == 204
     assert node.put(1, "kv.example.org") == 421
     node.reload(
@@ -62,7 +62,7 @@ def test_another_zone_or_weight_is_reported_with_its_command(node: Configured) -
     assert "To apply this" not in node.process.log()[before:]
 
 
-def test_what_needs_a_restart_is_reported_each_time(node: Configured) -> None:
+def test_settings_that_need_a_restart_are_reported_at_each_reload(node: Configured) -> None:
     wanted = "cache_bytes_max = 200000000\n"
     node.reload(wanted, "restart the node to change cache_bytes_max")
     node.reload(wanted + "clock_skew_max_ms = 5000\n", "changed clock_skew_max_ms to 5000; restart the node to change")

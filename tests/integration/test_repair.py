@@ -20,7 +20,7 @@ pytestmark = pytest.mark.integration
 KEYS = 300
 
 
-def test_repair_brings_back_what_a_disk_lost_or_had_flipped(make_cluster: MakeCluster) -> None:
+def test_repair_restores_lost_and_corrupted_records(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3, patient=True)
     rows = b"".join(b'{"id": "k%d", "value": %d}\n' % (number, number) for number in range(KEYS))
     path = cluster.plan.path / "rows.jsonl"

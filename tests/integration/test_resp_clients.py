@@ -21,7 +21,7 @@ PROTOCOLS = [2, 3]
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_redis_py_goes_on_when_a_node_dies(cluster: Cluster, protocol: int) -> None:
+def test_redis_py_continues_when_a_node_dies(cluster: Cluster, protocol: int) -> None:
     with RedisCluster(host="127.0.0.1", port=cluster.port(1), protocol=protocol, socket_timeout=5) as client:
         for i in range(100):
             client.set(f"carts:{i}", i)
@@ -35,7 +35,7 @@ def test_redis_py_goes_on_when_a_node_dies(cluster: Cluster, protocol: int) -> N
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_redis_cli(shared_cluster: Cluster, protocol: int) -> None:
+def test_redis_cli_works_unchanged(shared_cluster: Cluster, protocol: int) -> None:
     cli: tuple[str | int, ...] = ("redis-cli", f"-{protocol}", "-c", "-p", shared_cluster.port(1))
     key = f"cli{protocol}:k"
     assert output_of(*cli, "SET", key, "value") == "OK\n"
@@ -53,7 +53,7 @@ def test_redis_cli_finds_the_cluster_complete(shared_cluster: Cluster) -> None:
     assert "All 16384 slots covered" in report
 
 
-def test_redis_benchmark(shared_cluster: Cluster) -> None:
+def test_redis_benchmark_works_unchanged(shared_cluster: Cluster) -> None:
     report = output_of(
         *("redis-benchmark", "--cluster", "-p", shared_cluster.port(1), "-t", "set,get"),
         *("-n", 2000, "-c", 10, "-P", 4, "-d", 500, "-r", 1000, "--csv"),
@@ -84,7 +84,7 @@ const assert = require('assert');
 """
 
 
-def test_ioredis(shared_cluster: Cluster, tmp_path: Path) -> None:
+def test_ioredis_works_unchanged(shared_cluster: Cluster, tmp_path: Path) -> None:
     skip_without_ioredis()
     script = tmp_path / "client.js"
     script.write_text(NODE_SCRIPT)

@@ -37,7 +37,7 @@ def port(cluster: Cluster, node: int) -> int:
 
 
 def test_a_client_without_a_slot_map_has_its_requests_forwarded(five: Cluster) -> None:
-    """So the counter that the other tests read does count."""
+    """This shows that the counter which the other tests read really counts."""
     before = forwards(five)
     with Redis(port=port(five, 1)) as client:
         for number in range(KEYS):

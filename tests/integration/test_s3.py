@@ -144,7 +144,7 @@ def test_backups_continue_after_the_server_and_a_node_were_killed(s3: S3Server, 
     check(fresh)
 
 
-def test_exports_and_imports(
+def test_exports_and_imports_work_through_s3(
     s3: S3Server, make_cluster: MakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.integration
 
 
 def kept(cluster: Cluster, number: int) -> ClusterFile:
-    """What the node has in its directory."""
+    """Return what the node has stored in its directory."""
     found = read_cluster_file(cluster.plan.path / f"n{number}" / "cluster.json")
     assert found is not None
     return found

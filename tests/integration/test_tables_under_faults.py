@@ -179,7 +179,7 @@ async def story(nodes: Nodes, link: HttpLink, table: Table) -> None:
     await insist(ledger.audit, rng)
 
 
-def test_sums_indexes_streams_and_feeds_stay_true(nodes: Nodes) -> None:
+def test_sums_indexes_streams_and_feeds_stay_correct(nodes: Nodes) -> None:
     table = Table(lambda: time.monotonic_ns() // 1000)
 
     async def main() -> None:

@@ -30,7 +30,8 @@ def ready_trees(link: Link) -> dict[str, int]:
 
 
 def stored_and_made(path: Path, partitions: int) -> tuple[Forest, Forest, int]:
-    """(the trees that a clean stop has saved under `path`, those that the records there make, how many records)."""
+    """Return the trees that a clean stop saved under `path`, the trees computed from its records, and the record
+    count."""
     leaf_count = leaves_per_partition(partitions)
     saved, made = Forest(partitions, leaf_count), Forest(partitions, leaf_count)
     engine = RocksDbEngine(path, lambda callback: None)
@@ -48,7 +49,7 @@ def stored_and_made(path: Path, partitions: int) -> tuple[Forest, Forest, int]:
     return saved, made, records
 
 
-def test_trees_are_exact_after_kills_in_the_midst_of_writes(make_cluster: MakeCluster) -> None:
+def test_trees_match_the_records_after_kills_during_writes(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(3, patient=True)
     partitions = len(cluster.plan.cluster.ring.owners)
     everyone = [member.name for member in cluster.members]

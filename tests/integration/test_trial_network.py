@@ -1,4 +1,4 @@
-"""The network of a trial has the faults that it says, in the direction that it says, and takes them back."""
+"""The network of a trial injects the requested faults in the requested direction, and removes them again."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def test_a_cut_is_one_way_and_ends() -> None:
     with_network(check)
 
 
-def test_loss_takes_some_and_not_all() -> None:
+def test_packet_loss_drops_some_packets_but_not_all() -> None:
     async def check(net: Namespaces) -> None:
         await net.lose(2, 50)
         answered, _ = await ask(net, 1, 2, 0.3)
@@ -133,7 +133,7 @@ def test_delay_is_added_to_what_a_node_sends() -> None:
     with_network(check)
 
 
-def test_regions_are_apart_and_one_is_cut_off() -> None:
+def test_regions_have_latency_between_them_and_one_can_be_cut_off() -> None:
     async def check(net: RegionalNetwork) -> None:
         one, other = net.hosts("eu")
         far = net.clients("us")
@@ -159,7 +159,7 @@ def test_regions_are_apart_and_one_is_cut_off() -> None:
         asyncio.run(check(net))
 
 
-def test_nothing_is_left_behind() -> None:
+def test_the_network_is_cleaned_up_afterwards() -> None:
     def ours() -> set[str]:
         """Whole names only: the digits of the process id also occur in other numbers and in other tests' names."""
         listed = command("ip", "netns", "list") + command("ip", "link", "show")
@@ -172,7 +172,9 @@ def test_nothing_is_left_behind() -> None:
     assert ours() == set()
 
 
-def test_what_the_machine_lacks_is_a_reason_to_skip(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_missing_machine_features_are_reported_as_a_reason_to_skip(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr("os.geteuid", lambda: 0)
     with pytest.raises(Skipped, match="no program `ip`"), namespaces(2):

@@ -97,7 +97,7 @@ def later(shared_cluster: Cluster) -> Iterator[str]:
         yield proxies[shared_cluster.address()]
 
 
-def test_the_synchronous_client(later: str) -> None:
+def test_the_synchronous_client_ignores_unknown_fields(later: str) -> None:
     with quorate.connect(later, timeout_ms=20_000) as client:
         bucket = client.bucket("sync")
         assert {"ttl", "added_later"} <= set(bucket.configure(ttl=900))
@@ -116,7 +116,7 @@ def test_the_synchronous_client(later: str) -> None:
         assert refused.value.got.value == 1
 
 
-def test_the_asynchronous_client(later: str) -> None:
+def test_the_asynchronous_client_ignores_unknown_fields(later: str) -> None:
     async def program() -> list[Any]:
         async with quorate.aio.connect(later, timeout_ms=20_000) as client:
             bucket = client.bucket("async")
@@ -127,7 +127,7 @@ def test_the_asynchronous_client(later: str) -> None:
     assert asyncio.run(program()) == ["{t}a", 2]
 
 
-def test_commands_on_values(later: str, tmp_path: Path) -> None:
+def test_data_commands_ignore_unknown_fields(later: str, tmp_path: Path) -> None:
     def cli(*words: str, code: int = 0) -> bytes:
         done = run_cli(*words, "--node", later)
         assert done.returncode == code, done.stderr
@@ -160,7 +160,7 @@ def test_commands_on_values(later: str, tmp_path: Path) -> None:
         *("tasks", "compact", "repair cli"),
     ],
 )
-def test_commands_of_operators(later: str, line: str) -> None:
+def test_operator_commands_ignore_unknown_fields(later: str, line: str) -> None:
     done = run_cli(*line.split(), "--node", later)
     assert done.returncode == 0, done.stderr
     assert done.stdout

@@ -25,7 +25,7 @@ from tests.settled import eventually
 pytestmark = pytest.mark.integration
 
 
-def test_other_options_than_the_cluster_was_made_with_are_refused(up: Callable[..., Up], tmp_path: Path) -> None:
+def test_options_that_differ_from_the_existing_cluster_are_refused(up: Callable[..., Up], tmp_path: Path) -> None:
     running = up(free_base_port(), "--nodes", "1", "--engine", "memory")
     running.wait_for("ready")
     for options, words in (
@@ -83,7 +83,7 @@ def test_nodes_do_not_outlive_the_process_that_started_them(up: Callable[..., Up
         wait_until_gone(pid)
 
 
-def test_a_second_interrupt_kills(up: Callable[..., Up]) -> None:
+def test_a_second_interrupt_kills_the_nodes(up: Callable[..., Up]) -> None:
     running = up(free_base_port(), "--nodes", "2")
     running.wait_for("ready")
     os.kill(running.pids["n1"], signal.SIGSTOP)  # It will never stop by itself.
@@ -103,7 +103,7 @@ def test_a_port_in_use_is_named_before_anything_is_made(tmp_path: Path) -> None:
     assert not (tmp_path / "data").exists()
 
 
-def test_people_are_told_what_to_try_next(tmp_path: Path) -> None:
+def test_up_suggests_commands_to_try(tmp_path: Path) -> None:
     """Without --json: where everything listens, and commands to copy."""
     port = free_base_port()
     command = [*QUORATE, "up", "--data", str(tmp_path / "data"), "--port", str(port), "--nodes", "1"]

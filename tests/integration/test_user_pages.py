@@ -161,7 +161,7 @@ def check_program(running: Running, program: str, shown: str) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_examples(running: Running, page: Path) -> None:
+def test_the_examples_print_what_the_pages_show(running: Running, page: Path) -> None:
     found = blocks(page)
     for (language, text), following in zip(found, [*found[1:], None], strict=True):
         if language == "console":

@@ -106,7 +106,7 @@ def test_a_password_changes_without_a_failed_request(guarded: Cluster) -> None:
             quorate.connect(address, first, timeout_ms=30_000, user="shop")  # A wrong password is hashed slowly.
 
 
-def test_a_deleted_user_is_out_everywhere(guarded: Cluster) -> None:
+def test_a_deleted_user_loses_access_on_every_node(guarded: Cluster) -> None:
     password = user_command(guarded, "set", "shop", "--write", "carts*")
     client = quorate.connect(guarded.addresses, password, user="shop", timeout_ms=3_000)
     client.bucket("carts").put("alice", 1)
@@ -119,7 +119,7 @@ def test_a_deleted_user_is_out_everywhere(guarded: Cluster) -> None:
         assert operator.bucket("carts").get("alice").value == 1
 
 
-def test_people_choose_passwords_in_files(guarded: Cluster, tmp_path: Path) -> None:
+def test_passwords_can_be_read_from_files(guarded: Cluster, tmp_path: Path) -> None:
     file = tmp_path / "password"
     file.write_text("too short\n")
     refused = guarded.cli("user", "set", "anna", "--admin", "--password-file", str(file), *OPERATOR)
@@ -139,7 +139,7 @@ def status_of(url: str, authorization: str) -> int:
         return error.code
 
 
-def test_http_knows_the_same_users(guarded: Cluster) -> None:
+def test_http_accepts_the_same_users(guarded: Cluster) -> None:
     password = user_command(guarded, "set", "prometheus")
     basic = "Basic " + b64encode(f"prometheus:{password}".encode()).decode()
     for member in guarded.members:

@@ -130,7 +130,7 @@ def test_workers_do_not_outlive_the_process_that_started_them(host: Callable[...
 
 
 @pytest.mark.slow
-def test_a_host_joins_by_one_plan_and_ends_when_it_has_left(
+def test_a_host_joins_in_one_plan_and_exits_after_it_has_left(
     make_cluster: MakeCluster, host: Callable[..., Host]
 ) -> None:
     cluster = make_cluster(patient=True)

@@ -1,4 +1,4 @@
-"""When two replies count as equal although they are not."""
+"""Rules under which two different replies count as equal."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def _pairs(flat: list[Any]) -> list[Any]:
 
 
 def of_one_type(redis: Any, quorate: Any) -> bool:
-    """Replies that are random, or of one server only."""
+    """Compare only the types of replies that are random, or specific to one server."""
     if isinstance(redis, Error | Typed):
         return equal(redis, quorate)
     return type(redis) is type(quorate)
@@ -64,7 +64,7 @@ def as_many(redis: Any, quorate: Any) -> bool:
 
 
 def about_as_long(redis: Any, quorate: Any) -> bool:
-    """Seconds until a value expires, or when it does."""
+    """Compare two TTLs or expiry times approximately."""
     return _within(redis, quorate, LIFETIMES_APART)
 
 

@@ -54,7 +54,7 @@ class Mismatch:
 
 
 def shown(arguments: list[bytes]) -> str:
-    """As one types it after `redis-cli`, in a shell."""
+    """Format a command as a shell's arguments to `redis-cli`."""
     return " ".join([_quoted(argument) for argument in arguments])
 
 
@@ -107,7 +107,8 @@ def _agree(step: Step, redis: Any, quorate: Any, compared: dict[bytes, Compariso
 
 
 def shortened(mismatch: Mismatch, look: Callable[[Episode], Mismatch | None]) -> Mismatch:
-    """Leave out commands, and the pipeline, as long as some reply differs. Tries halves first, then less."""
+    """Remove commands, and the pipeline, as long as some reply still differs. Tries halves first, then smaller
+    parts."""
     attempts = 0
     mismatch = look(replace(mismatch.episode, pipeline=1)) or mismatch
     size = len(mismatch.episode.steps) // 2

@@ -1,4 +1,4 @@
-"""Replies as both servers send them, parsed with nothing lost that a typed client sees: `+OK` is not `$2 OK`."""
+"""Parses the replies of both servers, and keeps every distinction that a typed client sees: `+OK` is not `$2 OK`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Typed:
 
 
 class Incomplete(Exception):
-    """The rest has not arrived."""
+    """The rest of the reply has not arrived."""
 
 
 _PAIRS = "%"
@@ -31,7 +31,7 @@ _AGGREGATES = "*~>"
 
 
 def parse(data: bytes, at: int = 0) -> tuple[Any, int]:
-    """(the reply that begins at `at`, where the next one begins)."""
+    """Return the reply that begins at `at`, and the offset of the next one."""
     end = data.find(b"\r\n", at)
     if end < 0:
         raise Incomplete
@@ -56,7 +56,7 @@ def parse(data: bytes, at: int = 0) -> tuple[Any, int]:
 
 
 class Replies:
-    """A stream of replies in the making."""
+    """An incremental parser of a stream of replies."""
 
     def __init__(self) -> None:
         self._rest = b""

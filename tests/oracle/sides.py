@@ -22,11 +22,11 @@ PARTITIONS = 4
 
 class Side(Protocol):
     def send(self, commands: list[list[bytes]]) -> None:
-        """Send all in one piece."""
+        """Send all commands in one write."""
         ...
 
     def receive(self, count: int) -> list[Any]:
-        """Their replies."""
+        """Return the replies to the commands that were sent."""
         ...
 
 

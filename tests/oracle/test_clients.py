@@ -18,7 +18,7 @@ CLIENT TRACKING ON PREFIX a; CLIENT TRACKING ON OPTIN; CLIENT CACHING NO; CLIENT
 MUTED = 4
 
 
-def test_client_replies_as_in_redis(connect: Connect) -> None:
+def test_client_commands_reply_as_in_redis(connect: Connect) -> None:
     commands, answers = [line.encode().split() for line in LINES.split(";")], []
     for side in connect(2):
         side.send([*commands, [b"LASTSAVE"], [b"CLIENT", b"INFO"]])

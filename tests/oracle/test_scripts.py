@@ -141,7 +141,7 @@ LIBRARIES = [
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_the_libraries_of_scripts(connect: Connect, protocol: int) -> None:
+def test_the_lua_libraries_behave_as_in_redis(connect: Connect, protocol: int) -> None:
     check(Episode([Step([b"EVAL", body.encode(), b"0"]) for body in LIBRARIES], protocol, 1), connect)
 
 
@@ -173,7 +173,7 @@ FUNCTIONS = [
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_functions(connect: Connect, protocol: int) -> None:
+def test_functions_behave_as_in_redis(connect: Connect, protocol: int) -> None:
     check(Episode([Step([word.encode() for word in command]) for command in FUNCTIONS], protocol, 1), connect)
 
 
@@ -199,7 +199,7 @@ def _fits(line: Line) -> bool:
     return ALL_COMMANDS[name.encode()].run is not None and COMPARED.get(name.encode(), equal) is equal
 
 
-def test_scripts_of_locks_and_rate_limiters(connect: Connect) -> None:
+def test_lock_and_rate_limiter_scripts_behave_as_in_redis(connect: Connect) -> None:
     for seed in range(EPISODES):
         random = Random(seed)
         steps = [Step(_script(random)) for _ in range(COMMANDS_EACH)]

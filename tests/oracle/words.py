@@ -1,4 +1,4 @@
-"""What the words in lower case stand for, in the lines of `families/`."""
+"""The placeholders (words in lower case) in the lines of `families/`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ REPEATED_MAX = 3
 
 
 def one_of(*texts: bytes | str | int) -> Word:
-    """Any of these, each as often."""
+    """Choose any of these with equal probability."""
     encoded = [text if isinstance(text, bytes) else str(text).encode() for text in texts]
     return lambda random: encoded[int(random.random() * len(encoded))]
 
@@ -44,7 +44,7 @@ class Line:
                 self._parts.append((one_of(word), repeated))
 
     def draw(self, random: Random) -> list[bytes]:
-        """A command."""
+        """Return a random command for this line."""
         return [
             word(random)
             for word, repeated in self._parts

@@ -1,4 +1,4 @@
-"""Judge of the causality tests: whole histories as sets of events, with nothing compressed.
+"""The reference model of the causality tests: whole histories as uncompressed sets of events.
 
 Each event keeps the set of all events in its causal past. What a replica knows is a set of events; what stands there
 are the events that are in no other known event's past. Exact, obvious, and far too large for production.

@@ -51,7 +51,7 @@ class FakeSocket(asyncio.Transport):
 
 
 class Owner:
-    """Lets everybody in who is authenticated, and keeps what it is told."""
+    """Admits every authenticated peer, and records its events."""
 
     def __init__(self) -> None:
         self.ready = 0
@@ -75,7 +75,7 @@ class Owner:
 
 
 class Endpoint:
-    """Member 1's end of a connection that somebody has opened to it (or that it has opened to member 2)."""
+    """Member 1's end of an incoming connection, or of one that it has opened to member 2."""
 
     def __init__(self, role: Role = Role.ACCEPTOR) -> None:
         self.time, self.owner, self.handler, self.socket = ManualTime(), Owner(), RecordingHandler(), FakeSocket()
@@ -92,7 +92,7 @@ class Endpoint:
             self.connection.data_received(data)
 
     def check(self) -> None:
-        """What holds in every state."""
+        """Check the invariants of every state."""
         assert len(self.owner.ends) <= 1
         assert self.socket.closed == self.connection.ended == bool(self.owner.ends)
         for cause in self.owner.ends:

@@ -37,7 +37,7 @@ SKEW_MAX_MS = 60_000
 
 @dataclass(frozen=True)
 class Reading:
-    """What a client takes away from a read: the context, and the exact history that it stands for."""
+    """The result of a read: the context, and the exact history that it represents."""
 
     context: Context = EMPTY_CONTEXT
     seen: History = NOTHING
@@ -59,7 +59,7 @@ class Disk:
 
 
 def _rank(lifetime: Expiry) -> tuple[int, float]:
-    """The later change counts; of two that knew nothing of each other, the one that lets the value live longer."""
+    """The later change wins. Of two concurrent changes, the one with the longer TTL wins."""
     _, count, expiry_ms = lifetime
     return count, expiry_ms or inf
 
@@ -100,7 +100,7 @@ ActorChoice = Callable[[PureStore, VersionVector], Actor]
 
 
 def by_the_rule(store: PureStore, seen: VersionVector) -> Actor:
-    """Production's rule: go on under an actor for which the store vouches, mint otherwise."""
+    """The production rule: continue under an actor that the store vouches for, and mint a new one otherwise."""
     disk = store.disk
     if (
         disk.record is not None
@@ -133,7 +133,7 @@ def floor_never_raised(store: PureStore, seen: VersionVector) -> Actor:
 
 
 class PureReplicas:
-    """Stores of members 1, 2, 3 …, one key, and the judge."""
+    """The stores of members 1, 2, 3 … for one key, and the reference model."""
 
     def __init__(self, count: int, choose_actor: ActorChoice = by_the_rule, *, last_write_wins: bool = False) -> None:
         self.graph = CausalGraph()
@@ -203,7 +203,7 @@ class PureReplicas:
         return Reading(context_of(merged), seen)
 
     def exchange_all(self) -> None:
-        """Everybody's record to everybody, twice: afterwards all replicas must be identical."""
+        """Send every store's record to every other, twice. All replicas must then be identical."""
         for _ in range(2):
             for source in self.stores:
                 for target in self.stores:
@@ -216,7 +216,7 @@ class PureReplicas:
         return set() if record is None else {sibling.operation - 1 for sibling in without_losers(record.siblings)}
 
     def expected(self, store: PureStore) -> set[Event]:
-        """The events that should stand there, by the judge."""
+        """Return the events that the store should hold according to the reference model."""
         known = store.disk.known
         if not self.last_write_wins:
             return self.graph.standing(known)
@@ -224,7 +224,7 @@ class PureReplicas:
         return {event for event in self.graph.standing(known) if self.times[event] == latest}
 
     def verify(self, store: PureStore) -> None:
-        """Compare one store with the judge."""
+        """Compare one store with the reference model."""
         record = store.disk.record
         if record is None:
             assert store.disk.known == NOTHING

@@ -1,4 +1,4 @@
-"""The brute-force twin of the judges of registers, and an atomic register that makes good histories."""
+"""A brute-force linearizability checker, and an atomic register that generates valid histories."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from quorate_testing.sim.registers.history import CAS, READ, WRITE, Kind, Operat
 
 
 def brute_force(operations: Sequence[Operation]) -> bool:
-    """The definition: is there an order of what is ok and of some of what is unknown, in which every operation that
-    precedes another comes before it, and every answer is that of a register?"""
+    """Check the definition: there is an order of all successful operations and some unknown ones that respects real
+    time, and in which every answer is that of a register."""
     said = checked(operations)
     must = [operation for operation in said if operation.outcome == OK]
     may = [operation for operation in said if operation.outcome == UNKNOWN]

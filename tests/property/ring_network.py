@@ -1,4 +1,4 @@
-"""A small network of ring chains with everything that goes wrong, from one seed.
+"""A small network of ring chains with every kind of fault, determined by one seed.
 
 Messages are lost, doubled, late and out of order; partitions come and go; nodes crash before a write, between a write
 and the reply that waited for it, and after; disks are wiped. Operators order changes (a tag, a join, a leave) at any
@@ -73,7 +73,7 @@ class Known(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Referee:
-    """Sees every vote and every belief, and objects."""
+    """Sees every vote and every adopted ring, and fails on a violation."""
 
     def __init__(self, first: RingValue) -> None:
         self.rings: dict[RingId, RingValue] = {first.id: first}
@@ -226,7 +226,7 @@ class Node:
             self.once_durable(self.chain.recover(recovery), lambda _: None)
 
     def pursue(self) -> None:
-        """Go on with the operator's commands."""
+        """Continue with the operator's commands."""
         done = applied(self.chain.ring)
         self.commands = [command for command in self.commands if command not in done]
         # Two voters, one of them wiped, are a lost majority: nobody leaves before somebody joined.
@@ -282,7 +282,7 @@ class Node:
 
 
 class Network:
-    """The nodes, the wires between them, virtual time, and the faults that `seed` brings."""
+    """The nodes, their links, virtual time, and the faults that `seed` chooses."""
 
     def __init__(self, seed: int, voters: int = 3, joiners: int = 2, founding: Memory = Memory.WHOLE) -> None:
         self.random = random.Random(seed)
@@ -387,7 +387,7 @@ class Network:
             action()
 
     def heal(self) -> None:
-        """No more faults; who is down comes up."""
+        """End the faults, and start the nodes that are down."""
         self.calm = True
         self.cut = frozenset()
         for node in self.nodes.values():
@@ -401,7 +401,7 @@ class Network:
 
 
 def live(seed: int, *, spoil: Callable[[Network], None] = lambda _: None, founding: Memory = Memory.WHOLE) -> Network:
-    """A whole life: faults with commands in between, then peace, in which all must come to be done.
+    """Run faults with commands in between, and then a calm period in which all commands must finish.
 
     `founding` is what the first voters remember: LOST in a cluster that cannot tell whether it is new.
     """

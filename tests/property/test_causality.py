@@ -1,4 +1,4 @@
-"""Records against the judge: whatever the replicas do, what stands is what the exact history says."""
+"""Whatever the replicas do, their records keep exactly the values that the full causal history keeps."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def play(history: list[Step], *, last_write_wins: bool) -> tuple[PureReplicas, l
 
 @law_settings
 @given(steps)
-def test_siblings_are_the_events_that_the_exact_history_leaves_standing(history: list[Step]) -> None:
+def test_siblings_are_the_writes_that_the_exact_history_has_not_overwritten(history: list[Step]) -> None:
     replicas, _ = play(history, last_write_wins=False)
     replicas.exchange_all()
     for store in replicas.stores:
@@ -70,7 +70,7 @@ def test_siblings_are_the_events_that_the_exact_history_leaves_standing(history:
 
 @law_settings
 @given(steps)
-def test_last_write_wins_keeps_the_latest_standing_event(history: list[Step]) -> None:
+def test_last_write_wins_keeps_the_latest_surviving_write(history: list[Step]) -> None:
     replicas, _ = play(history, last_write_wins=True)
     replicas.exchange_all()
     for store in replicas.stores:
@@ -108,7 +108,7 @@ def test_sync_is_commutative_associative_and_idempotent(
 
 @law_settings
 @given(steps, st.data())
-def test_sync_returns_the_very_object_that_the_result_equals(history: list[Step], data: st.DataObject) -> None:
+def test_sync_returns_its_input_object_if_the_result_equals_it(history: list[Step], data: st.DataObject) -> None:
     _, records = play(history, last_write_wins=False)
     if not records:
         return
@@ -122,8 +122,8 @@ def test_sync_returns_the_very_object_that_the_result_equals(history: list[Step]
 
 @st.composite
 def any_records(draw: st.DrawFn) -> Record:
-    """A clock and any siblings that it covers: more than the protocol makes, as when a bucket changes its conflicts
-    property and only some replicas have resolved theirs. What an event holds depends on its dot alone."""
+    """A clock and any siblings that it covers. That includes states that arise only when a bucket changes `conflicts`
+    and some replicas have not resolved theirs. An event's content depends only on its dot."""
     clock = draw(st.dictionaries(st.integers(1, 3), st.integers(1, 3), max_size=3))
     siblings = [
         Sibling(actor, counter, actor * 10 + counter, b"")
@@ -136,7 +136,7 @@ def any_records(draw: st.DrawFn) -> Record:
 
 @law_settings
 @given(any_records(), any_records(), any_records())
-def test_sync_is_the_union_of_what_is_known_and_of_what_is_overwritten(a: Record, b: Record, c: Record) -> None:
+def test_sync_unites_the_known_writes_and_the_overwritten_writes(a: Record, b: Record, c: Record) -> None:
     def known(record: Record) -> set[Dot]:
         return {(actor, number) for actor, last in record.clock.items() for number in range(1, last + 1)}
 

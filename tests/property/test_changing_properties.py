@@ -40,10 +40,10 @@ CHANGED: list[tuple[list[tuple[int, ...]], list[Quorum], tuple[int, ...]]] = [
 
 @pytest.mark.extended
 @pytest.mark.parametrize(("sets", "quorums", "aborted"), CHANGED)
-def test_every_order_of_events_while_n_r_and_w_change(
+def test_no_order_of_events_loses_a_write_while_n_r_and_w_change(
     sets: list[tuple[int, ...]], quorums: list[Quorum], aborted: tuple[int, ...]
 ) -> None:
-    """No read by any version misses a write by any other."""
+    """No read under any ring version misses a write under any other."""
     rings = chain(*sets, aborted=aborted)
     model = Model(rings, quorums)
     for version in range(len(rings)):
@@ -72,13 +72,13 @@ def test_every_order_of_events_while_n_r_and_w_change(
     ids=planted,
 )
 def test_each_mistake_in_changing_properties_is_found(mistakes: Mistakes, quorums: list[Quorum]) -> None:
-    """One filled replica less, or one source, or one confirmation, and a read misses a write."""
+    """With one filled replica, source or confirmation fewer, a read misses a write."""
     model = Model(chain(ALL, ALL), quorums, mistakes)
     assert any(explore(model, (version,), STATES_MAX)[0] for version in range(4))
 
 
 @pytest.mark.slow
-def test_random_schedules_while_members_and_properties_change() -> None:
+def test_no_random_schedule_loses_a_write_while_members_and_properties_change() -> None:
     rng = Random(7)
     finished = 0
     for _ in range(60):

@@ -1,4 +1,4 @@
-"""Edits of encoded records make the second of the first, whatever changed."""
+"""The edits between two encoded records turn the first into the second, whatever changed."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def collection(members: int, without: int = -1) -> bytes:
 )
 @example([], [])
 @example([999], [(999, b"")])
-def test_edits_make_the_second_of_the_first(removed: list[int], replaced: list[tuple[int, bytes]]) -> None:
+def test_edits_turn_the_first_record_into_the_second(removed: list[int], replaced: list[tuple[int, bytes]]) -> None:
     rows = [b"row %04d with some text that is not alike %d;" % (row, row * row) for row in range(1_000)]
     before = b"".join(rows)
     for row, text in replaced:
@@ -43,13 +43,13 @@ def test_edits_make_the_second_of_the_first(removed: list[int], replaced: list[t
 
 @examples(30)
 @given(st.binary(max_size=400), st.binary(max_size=400))
-def test_edits_of_anything_are_right_or_none(before: bytes, after: bytes) -> None:
+def test_edits_of_arbitrary_records_are_correct_or_absent(before: bytes, after: bytes) -> None:
     edits = edits_between(before, after)
     assert not edits or edited(before, edits) == after
 
 
 @pytest.mark.parametrize("without", [0, 1, 7_000, 9_999])
-def test_a_member_that_is_added_or_removed_is_all_that_is_sent(without: int) -> None:
+def test_only_the_added_or_removed_member_is_sent(without: int) -> None:
     whole, less = collection(10_000), collection(10_000, without)
     for before, after in ((whole, less), (less, whole)):
         edits = edits_between(before, after)

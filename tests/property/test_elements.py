@@ -1,4 +1,4 @@
-"""Typed values against a twin that keeps the whole history: whatever three replicas do, they read as the history says.
+"""Whatever three replicas do, typed values read the same as in a model that keeps the whole history.
 
 Each increment adds its own power of 4, so a total shows how often each one is in it.
 """
@@ -122,7 +122,7 @@ class Replica:
 
 
 class History:
-    """Random writes of three replicas, which hear of each other now and then, also late."""
+    """Random writes of three replicas, which exchange records occasionally and sometimes late."""
 
     def __init__(self, rng: random.Random, lifetimes: bool) -> None:
         self.rng = rng
@@ -293,7 +293,7 @@ def test_one_replica_keeps_values_and_lifetimes_as_a_dictionary_would(seed: int,
             check(replica.record)
 
 
-def test_a_counter_that_is_drained_elsewhere_and_expires_again_and_again_stays_small() -> None:
+def test_a_counter_that_is_reset_elsewhere_and_keeps_expiring_stays_small() -> None:
     here, there = Replica(1, Rules()), Replica(2, Rules())
     for now_ms in range(1_000, 30_000, 50):
         here.write(now_ms, Change(ADD, COUNTER, 1), Change(ASSIGN, EXPIRY, now_ms + 5))
@@ -359,7 +359,7 @@ def test_a_long_partition_keeps_the_generation_that_the_other_side_knows_and_few
 
 
 @pytest.mark.parametrize("other", ["repaired", "unreachable", "just back"])
-def test_only_a_few_old_marks_stay_once_all_replicas_are_repaired(other: str) -> None:
+def test_few_old_reset_markers_stay_once_all_replicas_are_repaired(other: str) -> None:
     gone, here = Replica(1, Rules()), Replica(2, Rules(apart_since_ms=1_000 if other == "unreachable" else 0))
     here.rules.contact_changed_ms = RESETS_KEPT_MS if other == "just back" else 0
     fields = [HASH + b"%d" % number for number in range(2 * OLD_RESETS_MAX)]
@@ -370,7 +370,7 @@ def test_only_a_few_old_marks_stay_once_all_replicas_are_repaired(other: str) ->
     assert len(reset_elements(here.record.elements)) == (OLD_RESETS_MAX if other == "repaired" else len(fields))
 
 
-def test_old_marks_stay_while_readers_need_them() -> None:
+def test_old_reset_markers_stay_while_readers_need_them() -> None:
     there, here = Replica(1, Rules()), Replica(2, Rules())
     fields = [HASH + b"%d" % number for number in range(2 * OLD_RESETS_MAX)]
     there.write(1_000, *[Change(ADD, field, 50) for field in fields])
@@ -393,7 +393,7 @@ def with_too_many_counters() -> tuple[Replica, Replica, list[bytes]]:
 
 @pytest.mark.parametrize("apart_since_ms", [0, 1_000])
 @pytest.mark.parametrize("change", [Change(CLEAR, b""), Change(ASSIGN, EXPIRY, 9_000)])
-def test_a_write_whose_marks_do_not_fit_is_refused(change: Change, apart_since_ms: int) -> None:
+def test_a_write_whose_reset_markers_do_not_fit_is_refused(change: Change, apart_since_ms: int) -> None:
     there, here, _ = with_too_many_counters()
     here.rules.apart_since_ms = apart_since_ms
     with pytest.raises(CallerError):
@@ -416,7 +416,7 @@ def test_too_many_counters_are_removed_exactly_in_batches() -> None:
 
 
 @pytest.mark.parametrize("away_ms", [2 * DELIVERY_MS, REPAIR_MS])
-def test_marks_make_no_room_until_a_returned_replica_has_caught_up(away_ms: int) -> None:
+def test_reset_markers_are_kept_until_a_returned_replica_has_caught_up(away_ms: int) -> None:
     there, here, fields = with_too_many_counters()
     first, second = [[Change(REMOVE, field) for field in half] for half in (fields[::2], fields[1::2])]
     here.write(1_001, *first)
@@ -429,7 +429,7 @@ def test_marks_make_no_room_until_a_returned_replica_has_caught_up(away_ms: int)
     assert {read[field] for field in fields[::2]} == {1}
 
 
-def test_marks_make_room_when_a_returned_replica_has_caught_up() -> None:
+def test_reset_markers_are_dropped_once_a_returned_replica_has_caught_up() -> None:
     _, here, fields = with_too_many_counters()
     here.write(1_001, *[Change(REMOVE, field) for field in fields[::2]])
     here.rules.contact_changed_ms = 2_000

@@ -1,5 +1,4 @@
-"""Gossip against its brute-force twin: the merge is a maximum, tables only rise, and whatever happened, all agree after
-a while."""
+"""Gossip agrees with a brute-force model: the merge is a maximum, versions only rise, and all nodes converge."""
 
 from __future__ import annotations
 
@@ -47,7 +46,7 @@ def key_of(state: MemberState) -> Key:
 
 
 def twin(said: list[MemberState]) -> dict[int, MemberState]:
-    """The greatest state of each member, found by looking at all of them."""
+    """The reference model: the greatest state of each member, found by comparing all of them."""
     return {
         number: max((state for state in said if state.number == number), key=key_of)
         for number in sorted({state.number for state in said})
@@ -125,9 +124,7 @@ actions = st.one_of(
 
 @examples(20)
 @given(st.integers(0, 1_000), st.lists(actions, max_size=25))
-def test_whatever_happens_all_agree_in_the_end_and_no_table_ever_goes_back(
-    seed: int, history: list[tuple[str, int, int]]
-) -> None:
+def test_all_nodes_converge_and_no_table_ever_goes_back(seed: int, history: list[tuple[str, int, int]]) -> None:
     """Restarts and wiped disks with clocks that jump both ways, removals, changes, and a third of all messages lost."""
     cluster = GossipCluster(5, seed, loss=0.3)
     seen: dict[tuple[int, int], tuple[Key, object]] = {}
@@ -190,7 +187,7 @@ garbage = st.one_of(
 
 @examples(25)
 @given(st.lists(garbage, max_size=20))
-def test_garbage_finds_no_room_and_breaks_nothing(messages: list[GossipSyn | GossipDigest | GossipStates]) -> None:
+def test_garbage_is_not_stored_and_breaks_nothing(messages: list[GossipSyn | GossipDigest | GossipStates]) -> None:
     gossip, peer = node(1, EVERYONE), node(2, EVERYONE)
     for message in messages:
         try:
@@ -209,7 +206,7 @@ def test_garbage_finds_no_room_and_breaks_nothing(messages: list[GossipSyn | Gos
 
 @examples(50)
 @given(st.binary(max_size=200), st.integers(0, 80), st.integers(0, 255))
-def test_a_damaged_state_is_read_as_some_state_or_not_at_all(junk: bytes, place: int, byte: int) -> None:
+def test_a_damaged_state_decodes_to_a_valid_state_or_is_refused(junk: bytes, place: int, byte: int) -> None:
     damaged = bytearray(encode_state(MemberState(2, uuid(2), 5, 0, facts(2))))
     damaged[place % len(damaged)] = byte
     gossip = node(1, EVERYONE)

@@ -18,7 +18,7 @@ from tests.sampling import examples
     start_ms=st.sampled_from([0.2, 10.0, 2_000.0]),
     seed=st.integers(0, 1_000),
 )
-def test_the_estimate_finds_the_95th_percentile_from_wherever_it_starts(
+def test_the_estimate_converges_to_the_95th_percentile_from_any_start(
     scale_ms: float, spread: float, start_ms: float, seed: int
 ) -> None:
     rng = random.Random(seed)
@@ -48,7 +48,7 @@ def test_the_estimate_stays_positive_and_below_what_was_seen(samples: list[float
     fraction=st.sampled_from([0.05, 0.1, 0.25, 0.5, 1.0]),
     most=st.integers(1, 20),
 )
-def test_no_stretch_of_time_has_more_extra_requests_than_its_share_and_one_burst(
+def test_extra_requests_never_exceed_their_share_plus_one_burst(
     actions: list[bool], fraction: float, most: int
 ) -> None:
     budget = TokenBudget(fraction, float(most))

@@ -19,8 +19,8 @@ steps = st.lists(
 
 @examples(30)
 @given(steps)
-def test_each_key_comes_out_once_with_all_that_its_copies_say(steps: list[tuple[bytes, int, int]]) -> None:
-    """Each step is a put at one store, or (another store is named) a message from it to that one."""
+def test_each_key_appears_once_with_all_its_copies_merged(steps: list[tuple[bytes, int, int]]) -> None:
+    """Each step is a put at one store or, if a second store is named, a message from that store to the first."""
     keys: dict[bytes, PureReplicas] = {}
     for key, source, target in steps:
         replicas = keys.setdefault(key, PureReplicas(STORES))

@@ -74,7 +74,7 @@ class Key:
         return got(self.versions[version % len(self.versions)], key_hash(self.key), 0).context
 
     def put(self, record: Record, request: PutRequest, first: tuple[Record, Context] | None = None) -> Any:
-        """What the put makes, or its refusal."""
+        """Return the result of the put, or its refusal."""
         found, sent = (record, self.actors[0], NO_PREVIOUS), first and (encode_record(first[0]), first[1], None)
         while True:
             try:
@@ -88,7 +88,7 @@ class Key:
         return lambda reply: self.storage.pages.select(wanted, lambda failure: reply([failure]))
 
     def assert_alike(self, made: Coordinated | str, model: Coordinated | str, before: Record) -> None:
-        """But for the actor and the time of the new event."""
+        """Assert equality, except for the actor and the time of the new event."""
         if isinstance(made, str) or isinstance(model, str):
             assert made == model
             return
@@ -119,7 +119,9 @@ class Key:
 
 @examples(20)
 @given(histories, st.none() | st.integers(0, 8), st.booleans(), writes)
-def test_a_put_and_its_retry(history: list, version: int | None, last_write_wins: bool, later: tuple):
+def test_a_retried_put_has_the_same_result_with_and_without_pages(
+    history: list, version: int | None, last_write_wins: bool, later: tuple
+):
     key = Key(history, last_write_wins)
     context = None if version is None else key.context(version)
     request = PutRequest(b"b", b"k", context=context, delete=True, operation=7)
@@ -134,7 +136,9 @@ def test_a_put_and_its_retry(history: list, version: int | None, last_write_wins
 
 @examples(20)
 @given(histories, st.integers(0, 8), st.integers(0, 8), st.sampled_from(["alone", "changed", "replaced"]), writes)
-def test_a_contested_put(history: list, missed: int, arrived: int, meanwhile: str, later: tuple):
+def test_a_contested_put_has_the_same_result_with_and_without_pages(
+    history: list, missed: int, arrived: int, meanwhile: str, later: tuple
+):
     key = Key([(1 + writer % 2, changes) for writer, changes in history], False)
     store, request = key.storage.pages, PutRequest(b"b", b"k", b"value")
     sent = decode_record(key.put(key.versions[missed % (len(key.versions) - 1)], request)[1])

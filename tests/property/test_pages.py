@@ -227,7 +227,7 @@ def test_writes_and_merges_of_pages_equal_those_of_elements(history: list[tuple]
 
 @examples(10)
 @given(st.lists(st.tuples(replicas, writes), min_size=2, max_size=8), st.integers(1, 8))
-def test_a_selection_that_follows_its_source_equals_a_new_one(history: list[tuple], time_ms: int):
+def test_an_incrementally_updated_selection_equals_a_new_one(history: list[tuple], time_ms: int):
     time = time_ms << LOGICAL_BITS
     for selection in (Selection(time), Selection(before=time), Selection(sums_beside=make_actor(1, 1))):
         pages, record, source = PageSet(), Record({}, []), None

@@ -60,7 +60,7 @@ def authenticated() -> Endpoint:
 
 @examples(40)
 @given(chunks, st.sampled_from([16, HANDSHAKE_FRAME_BYTES_MAX, FRAME_BYTES_MAX]))
-def test_the_reader_yields_frames_or_blames_the_peer(pieces: list[bytes], limit_bytes: int) -> None:
+def test_the_reader_yields_frames_or_raises_a_peer_error(pieces: list[bytes], limit_bytes: int) -> None:
     reader, fed = FrameReader(limit_bytes), 0
     try:
         for piece in pieces:
@@ -90,7 +90,7 @@ def test_a_handshake_ends_in_an_answer_or_a_refusal(body: bytes, role: Role) -> 
 
 @examples(40)
 @given(chunks, st.sampled_from(Role))
-def test_random_bytes_from_a_stranger(pieces: list[bytes], role: Role) -> None:
+def test_random_bytes_from_a_stranger_do_no_harm(pieces: list[bytes], role: Role) -> None:
     endpoint = Endpoint(role)
     for piece in pieces:
         endpoint.receive(piece)
@@ -103,7 +103,7 @@ def test_random_bytes_from_a_stranger(pieces: list[bytes], role: Role) -> None:
 
 @examples(40)
 @given(mutations(frame(dialing_peer().start() or b"")), st.binary(max_size=100))
-def test_a_mutated_hello_from_a_stranger(hello: bytes, rest: bytes) -> None:
+def test_a_mutated_hello_from_a_stranger_does_no_harm(hello: bytes, rest: bytes) -> None:
     endpoint = Endpoint()
     endpoint.receive(hello)
     endpoint.receive(rest)
@@ -113,7 +113,7 @@ def test_a_mutated_hello_from_a_stranger(hello: bytes, rest: bytes) -> None:
 
 @examples(40)
 @given(st.one_of(chunks.map(b"".join), mutations(frame(encode_messages(MESSAGES)))), st.integers(1, 300))
-def test_mutated_messages_from_a_known_peer(data: bytes, cut: int) -> None:
+def test_mutated_messages_from_a_known_peer_do_no_harm(data: bytes, cut: int) -> None:
     endpoint = authenticated()
     for at in range(0, len(data), cut):
         endpoint.receive(data[at : at + cut])
@@ -127,7 +127,7 @@ def test_mutated_messages_from_a_known_peer(data: bytes, cut: int) -> None:
 
 @examples(25)
 @given(st.lists(st.sampled_from(MESSAGES), max_size=8), st.integers(1, 50))
-def test_valid_messages_arrive_however_they_are_cut(batch: list[PeerMessage], cut: int) -> None:
+def test_valid_messages_arrive_however_the_stream_is_split(batch: list[PeerMessage], cut: int) -> None:
     endpoint, data = authenticated(), frame(encode_messages(batch)) * 2
     for at in range(0, len(data), cut):
         endpoint.receive(data[at : at + cut])
@@ -151,7 +151,7 @@ def test_messages_may_come_in_one_chunk_with_the_last_frame_of_the_handshake() -
     assert endpoint.handler.messages == [(2, large)]
 
 
-def test_frames_that_came_with_the_end_are_not_delivered() -> None:
+def test_frames_that_arrive_with_the_close_are_not_delivered() -> None:
     """The handler ends the connection at the first of three frames, which the loop has read as one chunk."""
     endpoint = authenticated()
     endpoint.handler.react = lambda member, message: endpoint.connection.end(None)
@@ -161,7 +161,9 @@ def test_frames_that_came_with_the_end_are_not_delivered() -> None:
 
 @pytest.mark.parametrize("make", [Endpoint, authenticated])
 @pytest.mark.parametrize("declared", [FRAME_BYTES_MAX + 1, 2**31, 2**32 - 1])
-def test_a_huge_length_is_refused_at_once_and_takes_no_memory(make: Callable[[], Endpoint], declared: int) -> None:
+def test_a_huge_length_is_refused_immediately_and_allocates_nothing(
+    make: Callable[[], Endpoint], declared: int
+) -> None:
     endpoint = make()
     tracemalloc.start()
     try:
@@ -173,7 +175,7 @@ def test_a_huge_length_is_refused_at_once_and_takes_no_memory(make: Callable[[],
     endpoint.check()
 
 
-def test_a_stranger_cannot_have_more_than_a_small_frame_kept() -> None:
+def test_a_stranger_gets_only_a_small_frame_buffer() -> None:
     endpoint = Endpoint()
     tracemalloc.start()
     try:
@@ -186,7 +188,7 @@ def test_a_stranger_cannot_have_more_than_a_small_frame_kept() -> None:
     assert not endpoint.connection.ended and kept < 16 * KIB
 
 
-def test_a_body_that_declares_more_than_it_holds_takes_no_memory() -> None:
+def test_a_body_that_declares_more_than_it_holds_allocates_nothing() -> None:
     endpoint = authenticated()
     tracemalloc.start()
     try:
@@ -198,7 +200,7 @@ def test_a_body_that_declares_more_than_it_holds_takes_no_memory() -> None:
 
 
 def test_a_slow_handshake_is_cut_off() -> None:
-    """A slow loris sends a byte a second: each resets nothing."""
+    """A slowloris sends one byte a second, which must not extend the deadline."""
     endpoint, hello = Endpoint(), frame(dialing_peer().start() or b"")
     for second in range(HANDSHAKE_TIMEOUT_MS // 1000):
         assert not endpoint.connection.ended
@@ -217,7 +219,7 @@ def test_a_known_peer_has_no_handshake_deadline() -> None:
 # Silence, in the connection's own ticks.
 
 
-def test_a_silent_peer_is_closed_and_pinged_before() -> None:
+def test_a_silent_peer_is_pinged_and_then_disconnected() -> None:
     endpoint, ticks = authenticated(), 0
     while not endpoint.connection.ended:
         endpoint.connection.tick()
@@ -228,8 +230,8 @@ def test_a_silent_peer_is_closed_and_pinged_before() -> None:
     assert "not even a ping" in str(endpoint.owner.ends[0])
 
 
-def test_any_byte_breaks_the_silence() -> None:
-    """Of a frame of megabytes over a slow line, too."""
+def test_any_received_byte_resets_the_silence_timer() -> None:
+    """This includes bytes of a frame of several megabytes on a slow link."""
     endpoint, data = authenticated(), frame(encode_messages(MESSAGES))
     for at in range(len(data)):
         for _ in range(PEER_SILENCE_TIMEOUT_MS // PEER_PING_INTERVAL_MS):
@@ -238,7 +240,7 @@ def test_any_byte_breaks_the_silence() -> None:
     assert not endpoint.connection.ended and len(endpoint.handler.messages) == len(MESSAGES)
 
 
-def test_who_sends_does_not_ping() -> None:
+def test_a_connection_that_is_sending_needs_no_pings() -> None:
     endpoint = authenticated()
     endpoint.connection.tick()
     endpoint.socket.take()
@@ -249,7 +251,7 @@ def test_who_sends_does_not_ping() -> None:
     assert endpoint.socket.take() == [encode_messages([WriteReply(1, 0)])] * 3
 
 
-def test_a_stall_of_our_own_blames_nobody() -> None:
+def test_our_own_stall_does_not_disconnect_a_peer() -> None:
     """This process was stopped for an hour: one tick is late by an hour, then what had arrived is read."""
     endpoint = authenticated()
     for _ in range(5):

@@ -123,8 +123,8 @@ class Story:
         epochs.floor = epochs._counter.next_epoch
 
     def restore_unnoticed(self, place: int, peer: int, steps_back: int) -> None:
-        """The disk is set back under a running node. That hears of it first by a record that knows more of its events
-        than it does, and maybe fewer than it has issued."""
+        """Restore an older disk under a running node. The node first notices when a record has more of its events than
+        it remembers, and maybe fewer than it has issued."""
         stored = self.copies[place].earlier[-1 - steps_back % len(self.copies[place].earlier)][0]
         theirs = self.record(self.copies[peer])
         if stored is None or theirs is None or place == peer:

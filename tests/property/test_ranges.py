@@ -56,7 +56,7 @@ def read_range(cluster: SmallCluster, node: int, request: KeysRequest) -> list[t
     page_bytes=st.sampled_from([1, 1_000_000]),
 )
 @pytest.mark.extended
-def test_a_range_is_what_was_written(
+def test_a_range_returns_exactly_the_written_keys(
     writes: list[tuple[bytes, int, bool]],
     down: int,
     back: bool,

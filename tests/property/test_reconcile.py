@@ -17,7 +17,7 @@ holdings = st.dictionaries(st.sampled_from(KEYS), st.integers(1, 3))
 
 @examples(30)
 @given(asker=holdings, answerer=holdings, covered=st.sampled_from([b"", *KEYS]))
-def test_what_moves_is_what_differs_and_nothing_else(
+def test_exactly_the_differing_records_are_transferred(
     asker: dict[bytes, int], answerer: dict[bytes, int], covered: bytes
 ) -> None:
     comparison = Comparison(sorted(asker.items()))
@@ -31,7 +31,7 @@ def test_what_moves_is_what_differs_and_nothing_else(
 
 @examples(30)
 @given(one=holdings, other=holdings, cuts=st.lists(st.sampled_from(KEYS)))
-def test_any_cuts_into_ranges_bring_both_to_the_union(
+def test_any_split_into_ranges_brings_both_replicas_to_the_union(
     one: dict[bytes, int], other: dict[bytes, int], cuts: list[bytes]
 ) -> None:
     """With the larger digest for the merged record: after all ranges both hold the same."""

@@ -64,7 +64,7 @@ def some_plan(present: ClusterMetadata, rng: random.Random) -> Plan:
 
 
 def following(present: ClusterMetadata, rng: random.Random) -> tuple[str, ClusterMetadata]:
-    """(what happens, the next ring). Raises `CallerError` if that is refused."""
+    """Return a description of the change, and the next ring. Raises `CallerError` if the change is refused."""
     steady = present.ring.transition is None
     what = rng.choice(["force", "bucket", *(["plan"] * 5 + ["bucket"] if steady else ["advance"] * 7 + ["abort"])])
     if what == "force":
@@ -80,7 +80,7 @@ def following(present: ClusterMetadata, rng: random.Random) -> tuple[str, Cluste
 
 
 def sides_of(metadata: ClusterMetadata, bucket: bytes) -> list[Sides]:
-    """For each partition; checks what must hold within one ring."""
+    """Return the sides of each partition, and check the invariants within one ring."""
     ring, found = metadata.ring, metadata.quorums()
     quorum = found.get(bucket, found[DEFAULTS])
     views = [JointPlacements(ring, region) for region in regions_of(ring)]

@@ -1,5 +1,4 @@
-"""The judges of registers against their definition, on small histories of all kinds, and against each other on long
-ones."""
+"""The linearizability checkers agree with the definition on small histories, and with each other on long ones."""
 
 from __future__ import annotations
 
@@ -69,7 +68,7 @@ def verdict(linearizable: bool) -> str:
 
 
 def explained(judgement: Judgement) -> bool:
-    """A bad verdict says why."""
+    """Check that a negative verdict has an explanation."""
     return judgement.verdict != NOT_LINEARIZABLE or bool(judgement.explanation and judgement.offenders)
 
 
@@ -92,10 +91,10 @@ def test_the_search_agrees_with_the_definition(history: list[Operation]) -> None
 
 @examples(100)
 @given(st.integers(0, 1 << 32), st.integers(3, 6), st.sampled_from((5, 15, 30)), st.booleans())
-def test_the_search_agrees_with_the_definition_on_what_is_nearly_linearizable(
+def test_the_search_agrees_with_the_definition_on_nearly_linearizable_histories(
     seed: int, length: int, spread_us: int, wrong: bool
 ) -> None:
-    """Of operations at random few fit each other; these did, before one was changed."""
+    """Random operations are rarely linearizable, so these histories were valid before one operation was changed."""
     rng = random.Random(seed)
     history = atomic_history(rng, length, kinds=(READ, WRITE, WRITE, CAS), spread_us=spread_us, values=2)
     if wrong:
@@ -106,8 +105,8 @@ def test_the_search_agrees_with_the_definition_on_what_is_nearly_linearizable(
 
 @examples(50)
 @given(register_histories())
-def test_whatever_the_offenders_of_a_zone_are_they_contradict_each_other_alone(history: list[Operation]) -> None:
-    """An explanation that needs more than what it shows would explain nothing."""
+def test_the_operations_that_a_zone_reports_contradict_each_other_on_their_own(history: list[Operation]) -> None:
+    """The explanation must be sufficient without the rest of the history."""
     judgement = judge_zones(history)
     if judgement.verdict == NOT_LINEARIZABLE:
         shown = [operation for operation in judgement.offenders if operation in history]
@@ -118,7 +117,7 @@ def test_whatever_the_offenders_of_a_zone_are_they_contradict_each_other_alone(h
 
 @examples(30)
 @given(st.integers(0, 1 << 32), st.integers(1, 60), st.integers(0, 60))
-def test_what_an_atomic_register_did_is_linearizable(seed: int, length: int, spread_us: int) -> None:
+def test_histories_of_an_atomic_register_are_linearizable(seed: int, length: int, spread_us: int) -> None:
     history = atomic_history(random.Random(seed), length, spread_us=spread_us)
     assert judge_zones(history).verdict == LINEARIZABLE
     history = atomic_history(random.Random(seed), length, spread_us=spread_us, kinds=(READ, WRITE, CAS), values=4)

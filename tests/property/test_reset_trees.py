@@ -152,7 +152,7 @@ def test_a_tree_of_resets_survives_a_put_that_covers_it_without_holding_it():
     assert shown(pages, reduce(lambda left, right: synced(pages, left, right), copies), 4) == [(b"0", b"5")]
 
 
-def test_the_trees_of_a_key_are_bounded_and_no_marks_crowd_its_record():
+def test_the_reset_trees_of_a_key_are_bounded_and_keep_its_record_small():
     pages, record = PageSet(), Record({}, [])
     for number in range(TREES_MAX):
         record = written(pages, counted(pages, record, 2 * number + 1), DELETE, 2, 2 * number + 2, Rules())

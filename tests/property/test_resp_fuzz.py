@@ -48,7 +48,7 @@ def parse(pieces: list[bytes]) -> Outcome:
 
 
 def plain_parse(data: bytes) -> Outcome:
-    """The brute-force twin: no state, no limits on time, one regular expression a token."""
+    """The reference parser: no state, no time limits, and one regular expression for each token."""
     found: list[list[bytes]] = []
     while data:
         if data[:1] != b"*":
@@ -91,7 +91,7 @@ def plain_parse(data: bytes) -> Outcome:
 
 @examples(100)
 @given(streams, st.lists(st.integers(0, 5000), max_size=8))
-def test_cutting_changes_nothing_and_the_plain_parser_agrees(data: bytes, cuts: list[int]) -> None:
+def test_splitting_the_input_changes_nothing_and_the_reference_parser_agrees(data: bytes, cuts: list[int]) -> None:
     whole = parse([data])
     assert parse(cut(data, cuts)) == whole
     assert parse([data[at : at + 1] for at in range(len(data))]) == whole
@@ -135,7 +135,7 @@ GLOB_PARTS = {b"a": "a", b"b": "b", b"?": "ab*c", b"[ab]": "ab", b"[^a]": "b*c",
 
 
 def plain_matches(parts: list[bytes], text: str) -> bool:
-    """The brute-force twin: every way a star could match."""
+    """The reference matcher, which tries every way that a star could match."""
     if not parts:
         return not text
     if parts[0] == b"*":
@@ -145,14 +145,14 @@ def plain_matches(parts: list[bytes], text: str) -> bool:
 
 @examples(75)
 @given(st.lists(st.sampled_from([*GLOB_PARTS, b"*", b"*"]), max_size=6), st.text("ab*c", max_size=6))
-def test_globs_match_as_every_way_of_matching_says(parts: list[bytes], text: str) -> None:
+def test_globs_match_like_the_reference_matchers(parts: list[bytes], text: str) -> None:
     pattern = b"".join(parts)
     found = matches(compile_glob(pattern), text.encode())
     assert found == plain_matches(parts, text)
     assert not found or text.encode().startswith(literal_prefix(pattern))
 
 
-def test_globs_by_example() -> None:
+def test_globs_match_the_example_cases() -> None:
     for pattern, text, expected in [
         (b"user:*", b"user:1", True),
         (b"h?llo", b"hello", True),

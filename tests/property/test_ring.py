@@ -47,7 +47,7 @@ def changes(draw: st.DrawFn) -> tuple[list[Member], list[Member]]:
 
 
 def fewest_moves(held: Counter[int], members: list[Member], partitions: int) -> int:
-    """A lower bound on the tokens that must move until everybody has its fair share, rounded up or down."""
+    """Return a lower bound on the tokens that must move until every member has its fair share, rounded up or down."""
     total = sum(member.weight for member in members)
     share = {member.number: Fraction(partitions * member.weight, total) for member in members}
     given = sum(max(0, count - ceil(share.get(number, 0))) for number, count in held.items())
@@ -56,7 +56,7 @@ def fewest_moves(held: Counter[int], members: list[Member], partitions: int) -> 
 
 
 def walk_by_hand(ring: Ring, partition: int, n: int) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    """The preference list as a person would make it: for each next place, look along the whole walk again."""
+    """Compute the preference list naively: for each next place, scan the whole walk again."""
     walk: list[Member] = []
     for step in range(ring.partitions):
         owner = ring.member(ring.owners[(partition + step) % ring.partitions])
@@ -77,7 +77,7 @@ def walk_by_hand(ring: Ring, partition: int, n: int) -> tuple[tuple[int, ...], t
 
 @examples(15)
 @given(member_lists(12), st.sampled_from([16, 64]), st.integers(1, 5), st.data())
-def test_the_walk_equals_its_brute_force_twin(
+def test_the_ring_walk_equals_a_brute_force_model(
     members: list[Member], partitions: int, n: int, data: st.DataObject
 ) -> None:
     numbers = st.sampled_from([member.number for member in members])
@@ -122,7 +122,7 @@ def test_a_chain_of_changes_stays_within_bounds(start: list[Member], then: list[
 
 @examples(10)
 @given(changes())
-def test_claim_is_a_function_of_the_set_of_members(change: tuple[list[Member], list[Member]]) -> None:
+def test_claim_depends_only_on_the_set_of_members(change: tuple[list[Member], list[Member]]) -> None:
     """Whatever the order in which a node lists the members, it computes the same owners; and claim settles at once."""
     before, after = change
     previous = create_ring(CLUSTER, before, 128).owners
@@ -141,7 +141,7 @@ def load_range(owners: list[int], members: list[Member]) -> tuple[float, float]:
 
 
 @pytest.mark.parametrize("sizes", [range(3, 17), range(16, 2, -1)], ids=["growing", "shrinking"])
-def test_replicas_are_as_even_as_tokens(sizes: range) -> None:
+def test_replicas_are_balanced_as_evenly_as_tokens(sizes: range) -> None:
     """Equal members on hosts of their own hold as many replicas as each other, within 5%, through every change."""
     owners: list[int] | None = None
     for size in sizes:
@@ -184,7 +184,7 @@ def three_passes(ring: Ring, walk: list[int]) -> list[int]:
 def test_shared_walks_equal_walks_around_the_ring(
     members: list[Member], partitions: int, apart: bool, data: st.DataObject
 ) -> None:
-    """Also of members whose tokens are few and far between, or that have none; asked for in any order, by both ways."""
+    """This includes members with few, distant tokens or none, queried in any order and in both ways."""
     if apart:
         members = [make_member(member.number, member.number, 1, 1) for member in members]
     numbers = [member.number for member in members]

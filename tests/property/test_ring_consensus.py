@@ -1,4 +1,4 @@
-"""Ring consensus against every order of events in the smallest case, and against thousands of bad days in larger ones.
+"""Ring consensus is safe in every order of events in the smallest case, and in thousands of random fault schedules.
 
 The smallest case is exhausted: three voters, two proposers, and a set of messages from which any may arrive at any
 time, again, or never; so all losses, duplicates and orders are in it. The larger ones are drawn from seeds
@@ -38,7 +38,7 @@ Monkey = pytest.MonkeyPatch
 
 @dataclass
 class World:
-    """Acceptors are their durable states; proposers are objects; messages stay in the world for ever."""
+    """Acceptors are their durable states, proposers are objects, and messages stay deliverable forever."""
 
     states: dict[int, LedgerState]
     proposers: dict[int, Proposer]
@@ -90,7 +90,7 @@ def after(world: World, event: tuple[int, int, Any], lasting: bool) -> World | N
 
 
 def explore(lasting: bool = True) -> tuple[int, set[rc.RingValue | None]]:
-    """(number of worlds, values decided in any); raises `AssertionError` if one world decides two values."""
+    """Return the number of states and the values decided in any. Raises `AssertionError` if one state decides two."""
     first = first_world()
     seen = {first.key()}
     front = [first]
@@ -115,12 +115,12 @@ def test_three_voters_and_two_proposers_in_every_order_decide_one_value() -> Non
     assert worlds > 1_000
 
 
-def test_every_order_finds_votes_that_are_not_kept() -> None:
+def test_the_exhaustive_search_catches_votes_that_are_not_stored() -> None:
     with pytest.raises(AssertionError, match="two values"):
         explore(lasting=False)
 
 
-def test_every_order_finds_a_proposer_that_overlooks_votes(monkeypatch: Monkey) -> None:
+def test_the_exhaustive_search_catches_a_proposer_that_ignores_votes(monkeypatch: Monkey) -> None:
     monkeypatch.setattr(ring_proposer, "chosen", lambda promises, own: own)
     with pytest.raises(AssertionError, match="two values"):
         explore()
@@ -130,18 +130,18 @@ def test_every_order_finds_a_proposer_that_overlooks_votes(monkeypatch: Monkey) 
 
 
 @pytest.mark.parametrize("block", first_of(range(16)))
-def test_bad_days_decide_one_ring_a_version_and_every_command_is_done(block: int) -> None:
+def test_random_faults_decide_one_ring_per_version_and_every_command_finishes(block: int) -> None:
     wipes = sum(live(seed).wipes for seed in range(block * 25, block * 25 + 25))
     assert wipes > 2, "disks were lost"
 
 
 @pytest.mark.parametrize("block", first_of(range(12)))
-def test_a_new_cluster_in_which_all_begin_without_a_memory_decides_as_well(block: int) -> None:
+def test_a_new_cluster_without_any_stored_votes_can_decide(block: int) -> None:
     for seed in range(block * 25, block * 25 + 25):
         live(seed, founding=Memory.LOST)
 
 
-def test_the_same_seed_is_the_same_day() -> None:
+def test_the_same_seed_gives_the_same_run() -> None:
     first, second = live(7), live(7)
     assert first.now_ms == second.now_ms
     assert first.referee.chosen == second.referee.chosen
@@ -156,7 +156,7 @@ def half_is_enough(monkeypatch: Monkey) -> None:
 
 
 class OfTheNextVersion(Proposer):
-    """Counts the votes of those who would be voters afterwards."""
+    """A planted bug: counts the votes of the next version's voters."""
 
     def __init__(self, base: rc.RingValue, ballot: rc.Ballot, value: rc.RingValue, own: Any) -> None:
         super().__init__(base, ballot, value, own)
@@ -199,7 +199,7 @@ def promises_do_not_bind(monkeypatch: Monkey) -> None:
 
 
 def votes_on_an_older_ring(monkeypatch: Monkey) -> None:
-    """A voter that was told the newer ring votes upon the older one all the same."""
+    """A planted bug: a voter that knows the newer ring still votes on the older one."""
     honest = Acceptor._refused
 
     def lax(self: Acceptor, sender: int, message: Any) -> Any:

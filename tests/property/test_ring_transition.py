@@ -59,8 +59,10 @@ SMALL = [
 
 
 @pytest.mark.parametrize(("sets", "quorum", "aborted"), SMALL)
-def test_every_order_of_events(sets: list[tuple[int, ...]], quorum: Quorum, aborted: tuple[int, ...]) -> None:
-    """One write by a coordinator of any version, and everything else in any order: no read can miss it."""
+def test_no_order_of_events_loses_a_write(
+    sets: list[tuple[int, ...]], quorum: Quorum, aborted: tuple[int, ...]
+) -> None:
+    """One write by a coordinator of any version, with all other events in any order. No read can miss it."""
     rings = chain(*sets, aborted=aborted)
     model = Model(rings, quorum)
     for version in range(len(rings)):
@@ -77,7 +79,7 @@ def test_every_order_of_events(sets: list[tuple[int, ...]], quorum: Quorum, abor
         ([(1, 2), (3, 1)], [Quorum(2, 1, 2)]),
     ],
 )
-def test_every_order_of_events_where_newcomers_connect_first(
+def test_no_order_of_events_loses_a_write_when_newcomers_connect_first(
     sets: list[tuple[int, ...]], quorums: list[Quorum]
 ) -> None:
     rings = chain(*sets, awaits=True)
@@ -103,13 +105,13 @@ def test_every_order_of_events_where_newcomers_connect_first(
     ],
     ids=planted,
 )
-def test_each_mistake_is_found(mistakes: Mistakes) -> None:
+def test_each_planted_mistake_is_found(mistakes: Mistakes) -> None:
     """So every part of the rule is needed, down to the last confirmation and the last source."""
     model = Model(chain((1, 2, 3), (4, 1, 2)), DEFAULT, mistakes)
     assert any(explore(model, (version,), STATES_MAX)[0] for version in range(4))
 
 
-def test_a_copy_that_was_filled_for_an_aborted_plan_is_not_whole() -> None:
+def test_a_copy_that_was_filled_for_an_aborted_plan_is_not_complete() -> None:
     rings = chain((1, 2), (3, 1), (3, 1), aborted=(0,))
     wrong, _ = explore(Model(rings, Quorum(2, 2, 1), Mistakes(stale_fill=True)), (0,), STATES_MAX)
     assert "misses the write" in wrong
@@ -119,7 +121,7 @@ def test_a_copy_that_was_filled_for_an_aborted_plan_is_not_whole() -> None:
 QUORUMS = [DEFAULT, Quorum(3, 1, 3), Quorum(3, 3, 1), Quorum(3, 2, 3), Quorum(3, 1, 1), Quorum(3, 1, 2)]
 
 
-def test_random_schedules_of_larger_clusters() -> None:
+def test_no_random_schedule_of_a_larger_cluster_loses_a_write() -> None:
     """15,000 schedules, three writes each, of up to six nodes and two plans, some of them aborted."""
     rng = Random(5)
     finished = 0
@@ -143,7 +145,7 @@ def test_random_schedules_find_mistakes_too(mistakes: Mistakes) -> None:
 
 
 @pytest.mark.parametrize("quorum", [DEFAULT, Quorum(3, 1, 3), Quorum(3, 3, 1)], ids=str)
-def test_a_member_that_stopped_for_good_holds_nothing_up(quorum: Quorum) -> None:
+def test_a_member_that_stopped_for_good_does_not_block_the_plan(quorum: Quorum) -> None:
     """3 acknowledged a write and was never heard of again. With W = 1 the write may be lost, and was given up."""
     model = Model(chain((1, 2, 3), (4, 1, 2), stopped=(3,)), quorum, dead=3)
     for version in range(4):
@@ -153,7 +155,7 @@ def test_a_member_that_stopped_for_good_holds_nothing_up(quorum: Quorum) -> None
         assert wrong == "" and last == 3, wrong
 
 
-def test_without_the_word_that_it_stopped_a_dead_member_is_waited_for_where_it_may_matter() -> None:
+def test_a_dead_member_is_awaited_where_needed_unless_it_is_declared_stopped() -> None:
     waits = Model(chain((1, 2, 3), (4, 1, 2)), Quorum(3, 3, 1), dead=3)
     assert explore(waits, (1,), STATES_MAX) == ("", 1)
     goes_on = Model(chain((1, 2, 3), (4, 1, 2)), DEFAULT, dead=3)
@@ -222,7 +224,7 @@ def test_a_filled_copy_has_met_every_write_quorum(data: st.DataObject) -> None:
 
 @examples(200)
 @given(st.data())
-def test_the_joint_tally_equals_counting(data: st.DataObject) -> None:
+def test_the_joint_tally_equals_a_brute_force_count(data: st.DataObject) -> None:
     sides = [(1, 2, 3), (4, 1, 2)]
     needed = data.draw(st.integers(1, 3))
     asked = {node: node for node in (1, 2, 3, 4)}
@@ -304,8 +306,8 @@ def versions(rng: Random, plans: int, quorums: list[Quorum]) -> list[StagedRing]
 
 @examples(25)
 @given(st.integers(0, 10**9))
-def test_placements_of_every_stage(seed: int) -> None:
-    """Whatever the stage, nobody's list is empty or short, and replicas share no host."""
+def test_placements_are_correct_in_every_stage(seed: int) -> None:
+    """In every stage, no preference list is empty or short, and replicas share no host."""
     rings = versions(Random(seed), 4, [DEFAULT, Quorum(2, 1, 2)])
     for ring in rings:
         placements = JointPlacements(ring)
@@ -346,7 +348,7 @@ def test_real_plans_lose_nothing(seed: int, quorum: Quorum) -> None:
 
 @examples(40)
 @given(st.integers(0, 10**9))
-def test_plans_tell_the_truth(seed: int) -> None:
+def test_plans_predict_their_effects_correctly(seed: int) -> None:
     rng = Random(seed)
     rings = versions(rng, 1, [DEFAULT])
     ring = rings[-1]
@@ -367,7 +369,7 @@ def test_plans_tell_the_truth(seed: int) -> None:
         assert share.copies[3] == tuple(sum(share.number in one.sides[end] for one in placed) for end in (0, -1))
 
 
-def test_one_ring_has_one_side() -> None:
+def test_a_ring_without_a_plan_has_one_placement() -> None:
     placements = JointPlacements(ring_of((1, 2, 3)))
     assert placements.changes(3) == {}
     assert placements.of(0, 3).sides == ((1, 2, 3),)
@@ -388,7 +390,7 @@ def sides_of(ring: StagedRing) -> list[Side]:
 
 
 def assert_balanced(side: Side) -> None:
-    """Everybody owns what its weight says, within 5%, or within one token where that is more."""
+    """Check that each member's share matches its weight, within 5% or one token, whichever is more."""
     weight = sum(one.weight for one in side.members)
     for one in side.members:
         fair = len(side.owners) * one.weight / weight
@@ -411,7 +413,7 @@ def assert_apart(ring: StagedRing, n: int) -> None:
 
 
 def assert_few_moves(before: Side, after: Side) -> None:
-    """No more tokens move than must until everybody has its fair share, and 5%."""
+    """Check that the moved tokens exceed the minimum for fair shares by at most 5%."""
     weight, size = sum(one.weight for one in after.members), len(after.owners)
     shares = {one.number: (size * one.weight // weight, -(-size * one.weight // weight)) for one in after.members}
     held = {number: before.owners.count(number) for number in {*before.owners, *shares}}
@@ -441,7 +443,7 @@ def changed(
 
 @examples(25)
 @given(st.integers(0, 10**9), st.integers(1, 50), st.sampled_from([1, 3, 100]), st.sampled_from([1, 2, 3, 5]))
-def test_any_sequence_of_changes_keeps_rings_even_apart_and_moves_little(
+def test_any_sequence_of_changes_keeps_rings_balanced_and_moves_little(
     seed: int, size: int, heavy: int, n: int
 ) -> None:
     rng = Random(seed)

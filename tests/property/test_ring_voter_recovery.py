@@ -64,7 +64,7 @@ class World:
         return chain
 
     def saved(self, number: int, held: Held[Any]) -> World:
-        """The world after what `held` rests on is durable."""
+        """Return the state after the data that `held` depends on has become durable."""
         state = held.take()
         held.saved()
         if state is None:
@@ -95,7 +95,7 @@ def events(world: World) -> list[Event]:
 
 
 def after(world: World, event: Event) -> World | None:
-    """The world after `event`; None if nothing comes of it."""
+    """Return the state after `event`, or None if it has no effect."""
     if event[0] == "deliver":
         return deliver(world, *event[1:])
     if event[0] == "late":
@@ -120,7 +120,7 @@ def after(world: World, event: Event) -> World | None:
 
 
 def copied(world: World, number: int) -> tuple[tuple[Proposer, Proposer], Proposer]:
-    """(the proposers, of which that of `number` is a copy to be changed, and that copy)."""
+    """Return the proposers, with that of `number` replaced by a mutable copy, and that copy."""
     proposer = copy.copy(world.proposers[number - 1])
     proposer._promises = dict(proposer._promises)
     proposer._assents = None if proposer._assents is None else list(proposer._assents)
@@ -145,7 +145,7 @@ def deliver(world: World, sender: int, to: int, message: Any) -> World | None:
 
 
 def check(world: World) -> set[rc.RingValue]:
-    """The rings that were decided in this world: one at most, or `AssertionError`."""
+    """Return the rings that were decided in this state. Raises `AssertionError` if there is more than one."""
     decided = {p.outcome.ring for p in world.proposers if p.outcome is not None and p.outcome.ring is not None}
     assert len(decided) <= 1, "two rings were decided"
     return decided
@@ -205,7 +205,7 @@ def who_counts_votes_does_not_say_so(monkeypatch: Monkey) -> None:
 @pytest.mark.parametrize(
     "plant", [votes_as_soon_as_it_may_abstain, forgotten_promises_do_not_bind, who_counts_votes_does_not_say_so]
 )
-def test_what_lets_it_vote_is_needed(monkeypatch: Monkey, plant: Callable[[Monkey], None]) -> None:
+def test_each_condition_for_voting_again_is_needed(monkeypatch: Monkey, plant: Callable[[Monkey], None]) -> None:
     plant(monkeypatch)
     with pytest.raises(AssertionError, match="two rings"):
         explore()

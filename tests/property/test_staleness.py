@@ -33,7 +33,7 @@ times = st.integers(0, 40)
 
 
 def off(share: float, truth: float) -> float:
-    """How far a share of `TRIALS` is from the truth, in standard deviations."""
+    """Return how far a share of `TRIALS` is from the true value, in standard deviations."""
     deviation = math.sqrt(max(truth * (1 - truth), 1 / TRIALS) / TRIALS)
     return abs(share - truth) / deviation
 
@@ -46,8 +46,8 @@ def one_of(*values: float) -> Draw:
 
 
 @given(st.integers(2, 5).flatmap(lambda n: st.tuples(*(st.lists(times, min_size=n, max_size=n) for _ in range(3)))))
-def test_a_lag_is_when_a_read_sees_the_write(drawn: tuple[list[int], list[int], list[int]]) -> None:
-    """The brute force knows no lags: it looks at every replica at the moment that the read is there."""
+def test_the_lag_is_the_time_until_a_read_sees_the_write(drawn: tuple[list[int], list[int], list[int]]) -> None:
+    """The brute force does not use lags: it inspects every replica at the moment that the read arrives."""
     visible, back, arrives = drawn
     n = len(visible)
     commit, others = visible[0], range(1, n)
@@ -60,7 +60,7 @@ def test_a_lag_is_when_a_read_sees_the_write(drawn: tuple[list[int], list[int], 
 
 
 @given(st.integers(2, 6).flatmap(lambda n: st.tuples(*(st.lists(times, min_size=n, max_size=n) for _ in range(3)))))
-def test_quorums_that_overlap_are_never_late_and_larger_ones_never_later(
+def test_overlapping_quorums_are_never_stale_and_larger_ones_are_never_staler(
     drawn: tuple[list[int], list[int], list[int]],
 ) -> None:
     visible, back, arrives = drawn
@@ -121,7 +121,7 @@ LATENCIES = [
 
 
 @pytest.mark.parametrize("others", [1, 2, 3])
-def test_trials_come_to_what_brute_force_counts(others: int) -> None:
+def test_sampled_trials_agree_with_a_brute_force_count(others: int) -> None:
     commits, latencies = (0.3, 2.5), LATENCIES[:others]
     truth = exact_shares(commits, latencies)
     links = [Link(one_of(*away), one_of(*back), one_of(*read), one_of(1.0)) for away, back, read in latencies]
@@ -139,7 +139,7 @@ def test_trials_come_to_what_brute_force_counts(others: int) -> None:
 
 
 def test_two_replicas_and_an_exponential_delay_give_the_closed_form() -> None:
-    """n = 2, r = w = 1: a read elsewhere misses the write if that is still under way, which is exp(-t / mean)."""
+    """With n = 2 and r = w = 1, a read elsewhere misses the write while that is in flight: exp(-t / mean)."""
     mean = 4.0
     slow: Draw = lambda chance: -mean * math.log(1.0 - chance)  # noqa: E731
     trials = Trials(one_of(0.0), [[Link(slow, one_of(1.0))]], random.Random(2).random)
@@ -151,7 +151,7 @@ def test_two_replicas_and_an_exponential_delay_give_the_closed_form() -> None:
     assert within == pytest.approx(-mean * math.log(0.02), rel=0.15), "one read in two sees it for certain"
 
 
-def test_replicas_that_are_alike_and_answer_alike_are_seen_alike() -> None:
+def test_identical_replicas_get_identical_estimates() -> None:
     """Every message takes 3 ms: the write is visible at 3, answered at 0 (w = 1) or 6; a question arrives 3 later."""
     three = one_of(3.0)
     trials = Trials(one_of(0.0), [[Link(three, three, three, three)] * 4], random.Random(3).random)
@@ -188,7 +188,7 @@ def test_shares_never_fall_with_time_r_or_w(n: int, seed: int) -> None:
 
 
 @given(st.floats(0, 70_000))
-def test_every_time_has_its_bucket(milliseconds: float) -> None:
+def test_every_duration_falls_into_a_histogram_bucket(milliseconds: float) -> None:
     bucket = bucket_of(milliseconds)
     assert LOWER_MS[bucket] <= milliseconds
     assert milliseconds < LOWER_MS[bucket + 1] or bucket == BUCKETS - 1
@@ -207,7 +207,7 @@ def test_a_draw_is_the_quantile_of_the_samples_within_its_bucket(samples: list[f
 
 
 @given(st.lists(st.tuples(st.floats(0.0, 50), st.floats(0.0, 50)), min_size=1, max_size=50))
-def test_ways_there_and_back_add_up_to_the_round_trip(delays: list[tuple[float, float]]) -> None:
+def test_both_one_way_delays_add_up_to_the_round_trip(delays: list[tuple[float, float]]) -> None:
     """Delays beyond a millisecond each way: what is measured are round trips, and ages of replies."""
     book = OneWayLatencies(0.0)
     for out, back in [(0.0, 0.0), *delays]:
@@ -222,7 +222,7 @@ def test_ways_there_and_back_add_up_to_the_round_trip(delays: list[tuple[float, 
         assert home(chance) == pytest.approx(1.0 + backs[place], rel=0.13, abs=0.02)
 
 
-def test_what_was_measured_is_forgotten_after_two_generations() -> None:
+def test_measurements_are_forgotten_after_two_generations() -> None:
     book = OneWayLatencies(0.0)
     age = STALENESS_GENERATION_MS
     book.observe(2, False, 1.0, 0.0, 10.0)
@@ -237,7 +237,7 @@ def test_what_was_measured_is_forgotten_after_two_generations() -> None:
     assert book.measured(9 * age, ()).read_count == 0
 
 
-def test_a_peer_that_little_is_known_of_is_taken_to_be_like_the_others() -> None:
+def test_a_peer_with_few_samples_is_assumed_to_be_like_the_others() -> None:
     book = OneWayLatencies(0.0)
     for _ in range(STALENESS_PEER_SAMPLES_MIN):
         book.observe(2, False, 8.0, 0.0, 1.0)
@@ -249,7 +249,7 @@ def test_a_peer_that_little_is_known_of_is_taken_to_be_like_the_others() -> None
     assert links[2].read_away is None
 
 
-def test_without_reads_nothing_is_said_of_waiting_for_them() -> None:
+def test_without_reads_no_read_wait_is_reported() -> None:
     trials = Trials(one_of(0.0), [[Link(one_of(5.0), one_of(5.0))] * 2], random.Random(1).random)
     trials.run(100)
     found = {(element["r"], element["w"]): element for element in configurations(trials, 1, 1)}
@@ -259,7 +259,7 @@ def test_without_reads_nothing_is_said_of_waiting_for_them() -> None:
     assert found[1, 2]["write_wait_ms"]["p50"] == pytest.approx(10.0, rel=0.13)
 
 
-def test_a_read_waits_for_the_slowest_of_those_that_it_asks() -> None:
+def test_a_read_waits_for_the_slowest_replica_that_it_asks() -> None:
     """One replica answers after 2 ms and the other after 40: r = 2 asks either, r = 3 both."""
     quick, slow = (Link(one_of(1.0), one_of(1.0), one_of(half), one_of(half)) for half in (1.0, 20.0))
     trials = Trials(one_of(0.0), [[quick, slow]], random.Random(1).random)
@@ -270,7 +270,7 @@ def test_a_read_waits_for_the_slowest_of_those_that_it_asks() -> None:
     assert trials.read_waits[2][long] == 1_000
 
 
-def test_a_share_is_no_finer_than_what_it_is_of() -> None:
+def test_a_share_is_no_more_precise_than_its_sample_size_allows() -> None:
     trials = Trials(one_of(0.0), [[Link(one_of(0.0), one_of(0.0))]], random.Random(1).random)
     trials.run(300)
     assert resolution(trials, 1_000_000) == 0.01

@@ -16,7 +16,7 @@ events = st.lists(st.tuples(st.sampled_from([*REPLICAS, 9]), st.booleans()), max
 
 @examples(30)
 @given(needed=st.integers(1, 5), history=events)
-def test_a_put_is_decided_once_and_as_the_whole_history_says(needed: int, history: list[tuple[int, bool]]) -> None:
+def test_a_put_is_decided_once_and_agrees_with_the_full_history(needed: int, history: list[tuple[int, bool]]) -> None:
     tally = PutTally(needed, REPLICAS[0], REPLICAS[1:])
     first: dict[int, bool] = {}
     verdicts = []
@@ -91,7 +91,7 @@ def test_a_get_is_done_when_r_answers_are_explained_and_fails_only_when_r_cannot
 
 @examples(30)
 @given(st.dictionaries(st.sampled_from(REPLICAS), st.sampled_from([0, 11, 22]), min_size=1))
-def test_behind_are_exactly_those_with_another_digest(answered: dict[int, int]) -> None:
+def test_exactly_the_replicas_with_another_digest_are_outdated(answered: dict[int, int]) -> None:
     tally = GetTally(len(answered), list(answered), [])
     for member, digest in answered.items():
         tally.on_answer(member, digest, b"")

@@ -1,5 +1,6 @@
-"""Collection against its judges: the algebra commutes with it, and no deleted value comes back in a world of replicas,
-messages under way and hints that never expire, as long as a removal waits for its proofs and for what is under way."""
+"""Collecting tombstones commutes with merging, and revives no deleted value, whatever messages and hints are in flight,
+as long as a removal waits for its confirmations and for those messages.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +40,7 @@ def replicated(draw: st.DrawFn) -> list[Record]:
 
 
 def is_dead(sibling: Sibling, horizon_ms: int) -> bool:
-    """The plain definition, as the judge."""
+    """The plain definition, as the reference."""
     if sibling.kind == TOMBSTONE:
         return sibling.time >> 16 < horizon_ms
     return sibling.expiry_ms != 0 and sibling.expiry_ms < horizon_ms and sibling.time >> 16 < horizon_ms
@@ -47,7 +48,7 @@ def is_dead(sibling: Sibling, horizon_ms: int) -> bool:
 
 @examples(30)
 @given(records=replicated(), horizon_ms=st.integers(0, 16))
-def test_just_the_dead_go_and_the_clock_stays(records: list[Record], horizon_ms: int) -> None:
+def test_only_dead_siblings_are_removed_and_the_clock_stays(records: list[Record], horizon_ms: int) -> None:
     for record in records:
         living = [sibling for sibling in record.siblings if not is_dead(sibling, horizon_ms)]
         left = collected(record, horizon_ms)
@@ -62,8 +63,8 @@ def test_just_the_dead_go_and_the_clock_stays(records: list[Record], horizon_ms:
 
 @examples(30)
 @given(records=replicated(), horizon_ms=st.integers(0, 16))
-def test_whoever_collects_first_all_end_with_the_same(records: list[Record], horizon_ms: int) -> None:
-    """Collecting before, after, on one side or on both: once everybody has collected, nothing tells them apart."""
+def test_replicas_converge_whichever_collects_first(records: list[Record], horizon_ms: int) -> None:
+    """Replicas collect before or after a merge, on one side or on both. Once all have collected, they are identical."""
     for left in records:
         for right in records:
             expected = collected(sync(left, right), horizon_ms)
@@ -78,7 +79,7 @@ def test_whoever_collects_first_all_end_with_the_same(records: list[Record], hor
 
 @examples(30)
 @given(records=replicated(), horizon_ms=st.integers(0, 16))
-def test_collecting_brings_nothing_back(records: list[Record], horizon_ms: int) -> None:
+def test_collecting_revives_no_value(records: list[Record], horizon_ms: int) -> None:
     for left in records:
         for right in records:
             shorter = collected(left, horizon_ms)
@@ -93,7 +94,7 @@ def test_collecting_brings_nothing_back(records: list[Record], horizon_ms: int) 
 @examples(30)
 @given(records=replicated())
 def test_every_older_version_is_from_before_the_latest_sibling(records: list[Record]) -> None:
-    """What the horizon stands on: if all siblings of a record are from before it, so is all that the clock covers."""
+    """The horizon relies on this: if all siblings of a record predate it, so does everything that the clock covers."""
     for record in records:
         latest = max(sibling.time for sibling in record.siblings)
         for other in records:
@@ -111,8 +112,8 @@ def test_an_expiry_from_a_clock_that_is_behind_does_not_make_a_value_older_than_
 
 @examples(30)
 @given(records=replicated(), horizon_ms=st.integers(0, 16))
-def test_what_was_collected_had_no_event_that_is_as_late_as_the_stamp(records: list[Record], horizon_ms: int) -> None:
-    """A store that was set back may keep a copy with any later event: it cannot have been collected since."""
+def test_no_collected_write_is_as_late_as_the_stamp(records: list[Record], horizon_ms: int) -> None:
+    """A restored store may keep a copy with any later event, because that cannot have been collected since."""
     for record in records:
         if collected(record, horizon_ms) is None:
             older = [one for one in records if all(record.clock.get(actor, 0) >= n for actor, n in one.clock.items())]
@@ -128,7 +129,7 @@ FLIGHT_MS = 10
 
 @dataclass(frozen=True)
 class Parcel:
-    """A record on its way: it arrives until `until_ms`, or never."""
+    """A record in flight, which arrives by `until_ms` or never."""
 
     disk: Disk
     until_ms: int
@@ -149,7 +150,7 @@ class World:
         self.proofs: list[tuple[int, int, Record, list[PureStore]]] = []
 
     def step(self, action: int, one: int, other: int, choice: int) -> None:
-        """One thing that may happen. All arguments are drawn blindly."""
+        """Perform one random event."""
         store = self.stores[one]
         if action == 0:
             self._put(store, delete=False, seen=choice % 2 == 1)
@@ -178,7 +179,7 @@ class World:
             self.hints.append(store.disk)
 
     def _deliver(self, target: PureStore, choice: int) -> None:
-        """Something that is on its way arrives; or a hint, which then leaves its holder."""
+        """Deliver a message in flight, or a hint, which its holder then deletes."""
         self.parcels = [parcel for parcel in self.parcels if parcel.until_ms >= self.now_ms]
         disks = [parcel.disk for parcel in self.parcels] + self.hints
         if disks:
@@ -194,13 +195,12 @@ class World:
             self.proofs.append((self.now_ms + self.quiet_ms, horizon_ms, first, []))
 
     def _all_confirm(self, record: Record) -> bool:
-        """Do the replicas hold just that, and does nobody keep a hint?"""
+        """Return whether the replicas hold exactly that record, and no node keeps a hint."""
         asked = self.stores[: self.replicas_asked]
         return all(store.disk.record == record for store in asked) and not (self.fallbacks_asked and self.hints)
 
     def _collect(self, choice: int) -> None:
-        """The oldest proof whose time has come is asked for again. Then one replica, any, hears of it, and the next
-        time another may."""
+        """Repeat the oldest proof that is due. One random replica then learns of it, and another may the next time."""
         for proof in self.proofs[:]:
             due_ms, _, record, left = proof
             if due_ms <= self.now_ms and not left:
@@ -215,7 +215,7 @@ class World:
                 return
 
     def verify(self) -> None:
-        """No value stands in a store that, as far as its whole history goes, was overwritten or deleted."""
+        """Check that no store holds a value that its own history has overwritten or deleted."""
         for store in self.stores:
             record = store.disk.record
             if record is not None:
@@ -230,7 +230,7 @@ steps = st.lists(
 
 @examples(75)
 @given(steps=steps)
-def test_nothing_deleted_comes_back(steps: list[tuple[int, int, int, int]]) -> None:
+def test_no_deleted_value_returns(steps: list[tuple[int, int, int, int]]) -> None:
     world = World(quiet_ms=FLIGHT_MS + 1)
     for step in steps:
         world.step(*step)
@@ -253,8 +253,8 @@ def happens(world: World, steps: list[tuple[int, int, int, int]]) -> None:
         world.step(*step)
 
 
-def test_without_the_quiet_time_a_late_read_repair_brings_it_back() -> None:
-    """The judge sees what the safeguard is for: the proof alone is not enough."""
+def test_without_the_quiet_time_a_late_read_repair_revives_a_deleted_value() -> None:
+    """The model shows why the safeguard is needed: the proof alone is not enough."""
     proven = [*LAGGARD, (EXCHANGE, 0, 0, 0), (PROVE, 0, 0, 0), *REMOVED_AND_DELIVERED]
     with pytest.raises(AssertionError, match="a deleted value is back"):
         happens(World(quiet_ms=0), proven)
@@ -262,7 +262,7 @@ def test_without_the_quiet_time_a_late_read_repair_brings_it_back() -> None:
     happens(World(quiet_ms=FLIGHT_MS + 1), waiting)
 
 
-def test_with_the_proof_of_a_majority_the_laggard_brings_it_back() -> None:
+def test_with_only_a_majoritys_proof_a_lagging_replica_revives_a_deleted_value() -> None:
     two_agree = [*LAGGARD, (SEND, 0, 0, 0), (DELIVER, 0, 1, 1), (PROVE, 0, 0, 0), (TICK, 0, 0, 1), (TICK, 0, 0, 0)]
     removed = [(COLLECT, 0, 0, 0), (COLLECT, 0, 0, 0), (EXCHANGE, 0, 0, 0)]
     with pytest.raises(AssertionError, match="a deleted value is back"):
@@ -270,7 +270,7 @@ def test_with_the_proof_of_a_majority_the_laggard_brings_it_back() -> None:
     happens(World(FLIGHT_MS + 1), [*two_agree, *removed])
 
 
-def test_with_the_proof_of_the_replicas_alone_a_hint_brings_it_back() -> None:
+def test_with_only_the_replicas_proof_a_hint_revives_a_deleted_value() -> None:
     kept = [(TICK, 0, 0, 0), (PUT, 0, 0, 0), (EXCHANGE, 0, 0, 0), (TICK, 0, 0, 0), (DELETE, 0, 0, 0)]
     proven = [(EXCHANGE, 0, 0, 0), (TICK, 0, 0, 3), (TICK, 0, 0, 0), (PROVE, 0, 0, 0), (TICK, 0, 0, 1), (TICK, 0, 0, 0)]
     with pytest.raises(AssertionError, match="a deleted value is back"):

@@ -31,7 +31,7 @@ class Proof:
 
 
 class Twin:
-    """What one store would know if it remembered everything: set back together with its stamps."""
+    """What one store would know if it remembered everything. It is restored together with its stamps."""
 
     def __init__(self) -> None:
         self.took_part: set[Proof] = set()
@@ -83,7 +83,8 @@ class Stores(RuleBasedStateMachine):
 
     @rule(partitions=some, skew=skew_ms)
     def collect_alone(self, partitions: set[int], skew: int) -> None:
-        """The founder goes by a ring without the others. That says nothing about them, and covers nothing up."""
+        """The founder collects under a ring without the others, which must neither speak for them nor hide a
+        collection."""
         self.now_ms += 1
         store = self.stores[FOUNDER]
         stamp = store.next_stamp(partitions, FOUNDER, max(1, self.now_ms + skew))
@@ -93,7 +94,7 @@ class Stores(RuleBasedStateMachine):
 
     @rule(number=member, ago=latest)
     def set_back(self, number: int, ago: int) -> None:
-        """To one of its latest states; then it meets everybody again."""
+        """Restore a store to one of its latest states, and let it meet all peers again."""
         stamps, took_part = self.history[number][-1 - ago :][0]
         self.stores[number] = CollectionStamps(stamps)
         self.twins[number].took_part = set(took_part)
@@ -111,7 +112,7 @@ class Stores(RuleBasedStateMachine):
             self._check_found(number, peer)
 
     def _check_found(self, number: int, peer: int) -> None:
-        """Whatever `peer` took part in and `number` did not, `number` knows by now if anything was removed for it."""
+        """Check that `number` knows of every removal that `peer` took part in and `number` missed."""
         for proof in self.proofs:
             if proof.removed and proof in self.twins[peer].took_part and proof not in self.twins[number].took_part:
                 missed = self.stores[number].missed
@@ -120,7 +121,7 @@ class Stores(RuleBasedStateMachine):
 
     @rule(number=member)
     def catch_up(self, number: int) -> None:
-        """It has got rid of everything older than what was collected."""
+        """The store has discarded everything older than the collected tombstones."""
         store, twin = self.stores[number], self.twins[number]
         for partition, stamp in list(store.missed.items()):
             store.catch_up(partition)

@@ -40,7 +40,7 @@ LARGE: list[list[tuple[int, ...]]] = [
 
 @dataclass(frozen=True)
 class Mistakes:
-    """What is done wrong. By default, nothing."""
+    """The mistakes to plant. By default, there are none."""
 
     write_only: int | None = None
     """Only this side (0: before, 1: after) must acknowledge."""
@@ -71,7 +71,7 @@ RIGHT = Mistakes()
 
 
 def planted(mistakes: object) -> str:
-    """What pytest calls a test with these mistakes."""
+    """Return the pytest id of a test with these mistakes."""
     if not isinstance(mistakes, Mistakes):
         return ""
     return ", ".join(f"{name}={value}" for name, value in vars(mistakes).items() if value != getattr(RIGHT, name))
@@ -194,7 +194,7 @@ class Model:
         self._advances: dict[tuple[int, tuple[int, ...], tuple[int, ...]], bool] = {}
 
     def start(self, writes: tuple[int, ...]) -> State:
-        """Everybody by the first version, and writes that are under way at the versions with these indices."""
+        """Put all nodes on the first version, with writes in flight under the versions at these indices."""
         size = max(self.nodes) + 1
         nothing = (0,) * size
         taken = [self.dead if version == 0 else 0 for version in writes]
@@ -224,7 +224,7 @@ class Model:
         return self._deliver(state, first, second)
 
     def missed(self, state: State) -> str:
-        """What is wrong with this state; empty if nothing is."""
+        """Return the violations in this state, if any."""
         for version, accepted, held in state.writes:
             if not self.acknowledged(version, accepted):
                 continue
@@ -250,7 +250,7 @@ class Model:
         return list(placed.write_replicas if self.mistakes.read_either else placed.read_replicas)
 
     def _sides(self, version: int) -> list[tuple[int, int]]:
-        """(a side, how many of it must acknowledge) for each that counts."""
+        """Return each side that counts, with the number of its replicas that must acknowledge."""
         placed, terms, mistakes = self.served[version], self.terms[version], self.mistakes
         found = [(mask(placed.sides[0]), terms.before.w)]
         found.append((mask(placed.sides[-1]), terms.before.w if mistakes.one_w else terms.w))
@@ -292,7 +292,8 @@ class Model:
         return State(state.decided, state.versions, tuple(compared), tuple(filled), writes)
 
     def _whole(self, version: int, node: int, compared: int) -> bool:
-        """Would the node say that it is filled? Everybody else is down, which demands the least of it."""
+        """Return whether the node would report itself as filled if all others were down, which is the weakest
+        condition."""
         placed, transition = self.served[version], self.rings[version].transition
         assert transition is not None
         before = placed.sides[0]
@@ -348,7 +349,7 @@ class Model:
 
 
 def explore(model: Model, writes: tuple[int, ...], states_max: int) -> tuple[str, int]:
-    """(what is wrong in some state that can be reached, the last version that is). Bounded by `states_max`."""
+    """Return a violation in any reachable state, and the last version reached. Bounded by `states_max`."""
     first = model.start(writes)
     actions = model.actions(len(writes))
     seen = {first: True}
@@ -371,7 +372,7 @@ def explore(model: Model, writes: tuple[int, ...], states_max: int) -> tuple[str
 
 
 def wander(model: Model, writes: tuple[int, ...], rng: Random, tries: int) -> tuple[str, State]:
-    """(what is wrong, the last state) of one random schedule, in which now and then some nodes rest for a while."""
+    """Run one random schedule, in which some nodes pause now and then. Returns any violation, and the last state."""
     state = model.start(writes)
     actions = model.actions(len(writes))
     while tries > 0:

@@ -48,7 +48,7 @@ def read(db, _given):
 
 
 def overwrite(db, contexts):
-    """Write with contexts from before the upgrade; returns the values that stand afterwards."""
+    """Write with contexts from before the upgrade, and return the values that remain."""
     carts = db.bucket("carts")
     for key, context in contexts.items():
         carts.put(key, "after", context)

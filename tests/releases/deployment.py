@@ -116,7 +116,7 @@ class Deployment:
         eventually(f"nodes {nodes} are ready", ready)
 
     def stop(self, *nodes: int, kill: bool = False) -> None:
-        """Without `nodes`, all."""
+        """Stop these nodes, or all nodes if none are given."""
         ending = [self._running.pop(node) for node in nodes or list(self._running)]
         for process in ending:
             process.kill() if kill else process.terminate()
@@ -135,7 +135,7 @@ class Deployment:
         )  # fmt: skip
 
     def run(self, release: Release, *arguments: object, node: int = 1, **variables: str) -> str:
-        """The same, for a command that must succeed; returns its output."""
+        """Like `attempt`, for a command that must succeed. Returns its output."""
         done = self.attempt(release, *arguments, node=node, **variables)
         assert done.returncode == 0, f"quorate {arguments} of {release}: {done.stderr}{done.stdout}"
         return done.stdout

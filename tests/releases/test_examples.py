@@ -36,11 +36,11 @@ def test_all_examples_are_run():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", [THIRD, PREVIOUS], ids=str)
-def test_the_example_with_the_simulator(release):
+def test_the_simulator_example_runs_unchanged(release):
     assert run_example("cart_story", release=release).endswith("Nothing was lost, and nothing came back.\n")
 
 
-def test_the_examples_with_a_cluster(nodes):
+def test_the_cluster_examples_run_unchanged(nodes):
     del nodes.environment["QUORATE_PASSWORD"]
     nodes.up(CURRENT, 3, "--nodes", 3)
     make_patient(nodes.port + node for node in (1, 2, 3))

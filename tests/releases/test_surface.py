@@ -1,4 +1,4 @@
-"""A program that was written against a release keeps working: everything that it could rely on is still there.
+"""A program written against a release keeps working, because every public interface of that release still exists.
 
 `surface_probe.py` lists the facts of a release, and of this checkout. Additions are fine. If one of these tests fails,
 keep the old form beside the new one.
@@ -182,7 +182,7 @@ def surface_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[Release], 
     return of
 
 
-def test_the_surface_of_a_release_is_kept(release: Release, surface_of: Callable[[Release], Facts]) -> None:
+def test_the_public_interfaces_of_a_release_are_kept(release: Release, surface_of: Callable[[Release], Facts]) -> None:
     old = surface_of(release)
     kinds = {name.partition(" / ")[0] for name in old}
     assert kinds >= {"python", "command", "setting", "extra", "resp", "http", "openapi", "metric", "run", "await"}
@@ -233,7 +233,7 @@ def test_result_files_of_bench_pass_between_releases(
         assert phase.latencies_us().total() == sum(kind.count for kind in phase.report.operations.values())
 
 
-def test_changes_are_breaks_and_additions_are_not() -> None:
+def test_changes_count_as_breaks_and_additions_do_not() -> None:
     def facts(function: Callable[..., Any]) -> Facts:
         return dict(surface_probe.signature(function))
 

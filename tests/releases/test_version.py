@@ -14,5 +14,5 @@ def version_of(release):
     return Version(shown.stdout.split()[1])
 
 
-def test_this_version_is_higher(release):
+def test_this_version_is_higher_than_every_release(release):
     assert version_of(CURRENT) > version_of(release), "raise __version__ in src/quorate/__init__.py"

@@ -14,7 +14,7 @@ BUCKET = b"carts"
 
 
 class Story:
-    """A simulation without clients or faults of its own, and the verbs to tell one."""
+    """A simulation without clients or faults of its own, with methods to script them."""
 
     def __init__(self, seed: int = 1, batches: bool = False, **options: object) -> None:
         """`batches`: even single requests go in batches."""

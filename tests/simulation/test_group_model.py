@@ -163,7 +163,7 @@ def test_the_search_catches_a_planted_bug(bug):
 
 
 @pytest.mark.parametrize("bug", SCENES, ids=name_of)
-def test_a_scene_fails_only_with_its_planted_bug(bug):
+def test_a_scenario_fails_only_with_its_planted_bug(bug):
     play(SCENES[bug], Node)
     with pytest.raises(Violation):
         play(SCENES[bug], bug)

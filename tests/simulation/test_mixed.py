@@ -62,7 +62,7 @@ def test_a_multi_that_its_bucket_refuses_counts_as_not_done() -> None:
 
 
 @pytest.mark.slow
-def test_every_read_between_rounds_is_answered_and_judged() -> None:
+def test_every_read_between_rounds_is_answered_and_checked() -> None:
     simulation = MixedSimulation(36_500_966, MIXED)  # Its nodes still expect hints when the replicas are equal.
     assert simulation.run().violations == []
     for subject in simulation._subjects:

@@ -244,7 +244,7 @@ STORIES = {
 
 
 @pytest.mark.parametrize("name", STORIES)
-def test_the_last_reply_is_judged(name: str) -> None:
+def test_the_last_reply_is_checked(name: str) -> None:
     conflicts, (*before, last), right, wrong = STORIES[name]
     verdicts = {reply: allowed(conflicts, [*before, f"{last} → {reply}"]) for reply in (*right, *wrong)}
     assert verdicts == {**dict.fromkeys(right, True), **dict.fromkeys(wrong, False)}
@@ -349,7 +349,7 @@ def test_a_copied_collection_does_not_return_after_a_delete(copy: str) -> None:
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("write", ["GETDEL → '100'", "GETSET 7 → '100'", "RENAME twin → 'OK'"])
-def test_a_value_that_was_taken_during_its_put_does_not_return(conflicts: str, write: str) -> None:
+def test_a_value_that_was_popped_during_its_put_does_not_return(conflicts: str, write: str) -> None:
     raced = ["1 1-8: SET 100 → 'OK'", f"1 6-7: {write}"]
     assert allowed(conflicts, raced)
     assert not allowed(conflicts, [*raced, "2 20-21: GET → '100'"])
@@ -363,7 +363,7 @@ def test_a_put_can_return_after_a_change_of_its_lifetime_but_not_after_it_was_ta
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_only_one_region_takes_a_value(conflicts: str) -> None:
+def test_only_one_region_pops_a_value(conflicts: str) -> None:
     taken = ["1 1-2 eu: SET a → 'OK'", "2 3-4 eu: GETDEL → 'a'"]
     assert allowed(conflicts, [*taken, "2 3-4 us: GETDEL → None"])
     assert allowed(conflicts, [*taken, "2 3-4 us: GETSET b → 'a'"])

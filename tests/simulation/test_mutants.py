@@ -92,7 +92,7 @@ SET_UPS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", SET_UPS, ids=SET_UPS.values())
-def test_the_set_up_of_a_hunt_passes_without_its_bug(options: SimOptions) -> None:
+def test_the_setup_of_a_hunt_passes_without_its_bug(options: SimOptions) -> None:
     assert run(FIRST_SEED, options).violations == []
 
 
@@ -111,7 +111,7 @@ def test_every_mutant_is_described() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(mutants()))
-def test_what_is_planted_is_put_back(name: str) -> None:
+def test_patched_code_is_restored_after_a_mutant(name: str) -> None:
     recorded: list[tuple[object, str, object]] = []
 
     class Recording(Patches):
@@ -129,7 +129,7 @@ def test_what_is_planted_is_put_back(name: str) -> None:
     assert all(vars(target).get(part) is before for target, part, before in recorded)
 
 
-def test_planted_restores_after_an_exception() -> None:
+def test_patched_code_is_restored_after_an_exception() -> None:
     genuine = RecordStore.merge
     with pytest.raises(ZeroDivisionError), planted("replicas-acknowledge-and-store-nothing"):
         assert RecordStore.merge is not genuine
@@ -139,8 +139,8 @@ def test_planted_restores_after_an_exception() -> None:
         assert RecordStore.merge is not genuine
 
 
-def test_what_half_a_planting_has_replaced_is_put_back() -> None:
-    """The second target is gone; the first must not stay as it is."""
+def test_a_partly_applied_mutant_is_restored() -> None:
+    """The second target is missing, so the patch of the first must be undone."""
     genuine = RecordStore.merge
 
     def plant(patches: Patches) -> None:
@@ -155,7 +155,7 @@ def test_what_half_a_planting_has_replaced_is_put_back() -> None:
     assert RecordStore.merge is genuine
 
 
-def test_what_a_class_inherits_is_inherited_again() -> None:
+def test_an_inherited_method_is_inherited_again_after_a_mutant() -> None:
     assert "on_time" not in vars(ExtendedPut)
     patches = Patches()
     assert patches.replace(ExtendedPut, "on_time", None) is PutOperation.on_time
@@ -177,7 +177,7 @@ def test_an_unknown_mutant_is_refused_with_the_names_of_all() -> None:
 
 
 @pytest.mark.slow
-def test_a_run_plants_its_mutant_and_puts_it_back() -> None:
+def test_a_run_applies_its_mutant_and_restores_the_code() -> None:
     options = SimOptions(seconds=3, faults=(), mutant="replicas-acknowledge-and-store-nothing")
     genuine = RecordStore.merge
     assert not run(1, options).ok
@@ -193,7 +193,7 @@ def test_only_the_checks_that_a_mutant_names_count() -> None:
 
 
 @pytest.mark.extended
-def test_a_hunt_ends_with_its_seeds_and_tells_its_progress() -> None:
+def test_a_hunt_stops_after_its_seeds_and_reports_its_progress() -> None:
     told: list[int] = []
     harmless = Mutant("fsync-is-skipped", "None.", ("no such check",), SimOptions(seconds=1, faults=()), "", "", print)
     found = hunt(harmless, range(5, 8), on_progress=told.append)
@@ -201,7 +201,7 @@ def test_a_hunt_ends_with_its_seeds_and_tells_its_progress() -> None:
 
 
 @pytest.mark.slow
-def test_hunts_are_over_seeds_of_their_own_and_their_median_counts_what_was_not_found() -> None:
+def test_hunts_use_separate_seeds_and_their_median_counts_failures_to_find() -> None:
     mutant = named("replicas-acknowledge-and-store-nothing")
     found = hunt_ranges(mutant, 2, seeds_max=5)
     assert [one.seed - (one.caught_at or 0) + 1 for one in found] == [1, 100_001]

@@ -16,5 +16,5 @@ def test_a_seed_that_once_failed_passes(pinned: Pinned) -> None:
     assert outcome.violations == [], f"{pinned.showed}: {replay_command(pinned.seed, pinned.options)}"
 
 
-def test_nothing_is_pinned_twice() -> None:
+def test_no_seed_is_pinned_twice() -> None:
     assert len({(pinned.seed, pinned.options) for pinned in PINNED}) == len(PINNED)

@@ -14,7 +14,7 @@ SEEDS = range(1, 9)
 
 
 @pytest.mark.parametrize("seed", tiers(SEEDS, extended=1))
-def test_regions(seed: int) -> None:
+def test_seeds_with_regions_pass(seed: int) -> None:
     options = SimOptions(seconds=12, regions=2 + seed % 2)
     outcome = run(seed, options)
     assert outcome.violations == [], replay_command(seed, options)
@@ -23,7 +23,7 @@ def test_regions(seed: int) -> None:
 
 @pytest.mark.slow
 def test_all_regions_are_restored_from_backups() -> None:
-    """Each lacks something, and none has it all: they do not wait for each other."""
+    """Each region lacks some data and none has all of it. They must not wait for each other."""
     options = SimOptions(seconds=12, regions=2, faults=(ALL_SET_BACK,))
     outcome = run(2, options)
     assert outcome.faults.get("restored") and outcome.violations == [], replay_command(2, options)

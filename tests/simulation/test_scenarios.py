@@ -1,4 +1,4 @@
-"""Schedules told by hand, where a fault must meet one moment: rarely drawn, never to be forgotten."""
+"""Scripted schedules in which a fault must hit one exact moment, which random seeds rarely do."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from tests.planted_bugs import caught
 from tests.simulation.story import BUCKET, Story
 
 
-def test_an_acknowledgement_for_a_former_incarnation_is_not_taken_for_one_of_this_incarnation() -> None:
-    """N1 dies while n2 syncs its write; n2's answer then reaches the next incarnation of n1, which has a
-    write under way to n2 itself. Request numbers that begin anew with each process would take the one for the other."""
+def test_an_acknowledgement_for_an_earlier_incarnation_does_not_count_for_this_one() -> None:
+    """n1 dies while n2 syncs its write. n2's answer then reaches the next incarnation of n1, which has its own write in
+    flight to n2. Request numbers that restarted with each process would confuse the two."""
     story = Story(nodes=3, durability="fsync")
     story.cut_off(3)
     story.cluster.machines[2].disk.sync_min_ms = 3_000.0
@@ -38,9 +38,9 @@ def test_an_acknowledgement_for_a_former_incarnation_is_not_taken_for_one_of_thi
     assert story.copies(b"b", b"second") == 2
 
 
-def test_a_forward_that_may_have_arrived_is_not_called_not_done() -> None:
-    """One replica does the write and all that it sends is lost; the others refuse, as their disks have
-    not reserved epochs yet. A refusal by one says nothing about the other. (Forwards go round, so each comes first
+def test_a_forward_that_may_have_arrived_is_not_reported_as_not_done() -> None:
+    """One replica applies the write, and all its messages are lost. The others refuse, because their disks have not
+    reserved epochs yet. One replica's refusal says nothing about another. (Forwards rotate, so each comes first
     once.)"""
     for forwards_before in range(3):
         story = Story(nodes=4, durability="os")
@@ -126,7 +126,7 @@ def test_a_new_disk_serves_no_bucket_before_it_knows_its_properties() -> None:
 
 
 def test_a_fallback_whose_sync_outlasts_the_put_keeps_whole_hints() -> None:
-    """The put was over before its sync was; what left after it was an empty record, and the hints of it too."""
+    """The put ended before its sync did. The record that was sent afterwards was empty, and so were its hints."""
     story = Story(nodes=5, durability="fsync")
     key = story.key_without_replica(4)
     story.cut_off(4)
@@ -142,7 +142,7 @@ def test_a_fallback_whose_sync_outlasts_the_put_keeps_whole_hints() -> None:
     assert story.copies(key, b"value") == 3
 
 
-def test_hints_go_home_after_a_restart_of_their_holder_without_traffic() -> None:
+def test_hints_are_delivered_after_a_restart_of_their_fallback_without_traffic() -> None:
     """The fault of riak_core#154 and riak_kv#847."""
     story = Story(nodes=5, durability="os")
     key = story.key_without_replica(4)
@@ -159,8 +159,8 @@ def test_hints_go_home_after_a_restart_of_their_holder_without_traffic() -> None
     assert story.cluster.stored(home, story.cluster.locate(BUCKET, key)) is not None
 
 
-def test_with_every_replica_gone_a_put_still_succeeds_and_goes_on_from_itself() -> None:
-    """W=1 needs one node, whichever. A second put there builds on the first, with one actor and no dot twice."""
+def test_with_every_replica_gone_a_put_succeeds_and_its_context_stays_usable() -> None:
+    """W=1 needs any one node. A second put there builds on the first, with one actor and no repeated dot."""
     story = Story(nodes=5, durability="os")
     key = story.key_without_replica(4)
     story.cut_off(4)
@@ -198,8 +198,8 @@ def test_both_sides_of_a_partition_take_writes_and_keep_both() -> None:
         assert {value[-1:] in b"12" for value in values} == {True, False}, "something of each side stands"
 
 
-def test_a_home_and_its_fallback_count_once() -> None:
-    """Both acknowledged, and by then the fallback's hint had gone home: W=2 with a single copy."""
+def test_a_replica_and_its_fallback_count_once() -> None:
+    """Both acknowledged, but by then the fallback's hint had been delivered, so W=2 left a single copy."""
     story = Story(nodes=5, durability="fsync")
     coordinator, slow, silent = story.replicas(b"k")
     stored_key = story.cluster.locate(BUCKET, b"k")
@@ -219,7 +219,8 @@ def test_a_home_and_its_fallback_count_once() -> None:
 
 
 def test_a_listing_is_answered_within_its_time_although_its_replicas_differ() -> None:
-    """The quorum reads of what they differ in had the whole time again, after the scans had taken half of it."""
+    """The quorum reads of differing keys must not get the full time limit again after the scans have used half of
+    it."""
     story = Story(nodes=3)
     links = story.cluster.network.links
     links[1, 2].loss = links[1, 3].loss = 1.0
@@ -261,8 +262,8 @@ def dots_reused_when_killed_in_the_midst_of_a_put(batches: bool = False) -> list
 
 @pytest.mark.extended
 @pytest.mark.parametrize("batches", [False, True])
-def test_a_coordinator_killed_in_the_midst_of_a_put_reuses_no_dot(batches: bool) -> None:
-    """What has left for others must be on the own disk."""
+def test_a_coordinator_killed_during_a_put_reuses_no_dot(batches: bool) -> None:
+    """A record must be on the local disk before it is sent to other nodes."""
     assert dots_reused_when_killed_in_the_midst_of_a_put(batches) == []
 
 

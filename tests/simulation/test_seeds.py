@@ -37,7 +37,7 @@ STATES = {
 
 @pytest.mark.parametrize("seed", tiers(range(3), extended=1))
 @pytest.mark.parametrize("nodes", [1, 2, 3, pytest.param(9, marks=pytest.mark.slow)])
-def test_other_cluster_sizes(nodes: int, seed: int) -> None:
+def test_other_cluster_sizes_pass(nodes: int, seed: int) -> None:
     options = SimOptions(nodes=nodes, seconds=10, faults=KINDS if nodes > 2 else ("kill", "restart", "pause"))
     outcome = run(seed, options)
     assert outcome.violations == [], replay_command(seed, options)
@@ -52,15 +52,15 @@ def test_without_faults_nothing_fails(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", tiers(range(3), extended=1))
-def test_with_one_node_out_at_a_time_nobody_is_refused(seed: int) -> None:
-    """Check A: the promise that sloppy quorums are for (SOSP 2007, §4.6)."""
+def test_with_one_node_down_at_a_time_no_request_is_refused(seed: int) -> None:
+    """This is the guarantee that sloppy quorums exist for (SOSP 2007, §4.6)."""
     outcome = run(seed, SimOptions(seconds=20, clients=5, faults=(ONE_DOWN,)))
     assert outcome.violations == []
     assert outcome.faults[ONE_DOWN] >= 1 and outcome.operations["put ok"] > 100
 
 
 @pytest.mark.slow
-def test_the_seeds_see_every_kind_of_fault_and_of_outcome() -> None:
+def test_the_seeds_cover_every_kind_of_fault_and_outcome() -> None:
     faults: dict[str, int] = {}
     reached: dict[str, int] = {}
     operations: dict[str, int] = {}
@@ -81,7 +81,7 @@ def test_the_seeds_see_every_kind_of_fault_and_of_outcome() -> None:
     assert operations["put ok"] > 1_000, "the clients got something done"
 
 
-def test_seeds_choose_other_clusters_and_clients() -> None:
+def test_different_seeds_choose_different_clusters_and_clients() -> None:
     choices = [choose(Streams(seed), SimOptions()) for seed in range(100)]
     assert {choice.layout.partitions for choice in choices} == {*PARTITIONS}
     assert {choice.layout.members_on_host for choice in choices} == {1, 2}
@@ -92,7 +92,7 @@ def test_seeds_choose_other_clusters_and_clients() -> None:
 
 
 def test_members_share_hosts_and_replicas_do_not(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Check P, on replicas as they are and on those that somebody would choose who does not look at hosts."""
+    """Checks the placement of the real replicas, and of those that a choice which ignores hosts would give."""
     ring = staged(make_ring(6, 3, Layout(members_on_host=2, zones=2)))
     assert len({member.host for member in ring.members}) == 3
     assert check_placement(ring, 3) == []

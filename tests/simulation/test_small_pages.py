@@ -18,5 +18,5 @@ WORKLOADS = {
 
 @pytest.mark.parametrize("seed", tiers(range(3), extended=1))
 @pytest.mark.parametrize("workload", WORKLOADS)
-def test_pages_break_no_promise(workload: str, seed: int) -> None:
+def test_paged_collections_keep_every_guarantee(workload: str, seed: int) -> None:
     assert run(seed, WORKLOADS[workload]).violations == [], replay_command(seed, WORKLOADS[workload])

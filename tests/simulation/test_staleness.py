@@ -1,4 +1,4 @@
-"""What a node tells of staleness, against what readers see: real nodes on links whose delays are known.
+"""A node's staleness estimate matches what readers see, on real nodes whose links have known delays.
 
 The node knows nothing of the links but what its own requests took. Puts are made at node 1; their readers are at the
 others, which is what `fresh_elsewhere` is of.
@@ -105,7 +105,7 @@ def alike() -> Cluster:
 
 
 @pytest.mark.parametrize("after_ms", tiers(AFTER_MS, extended=1))
-def test_reads_of_one_replica_see_a_put_as_often_as_was_told(alike: Cluster, after_ms: float) -> None:
+def test_reads_of_one_replica_see_a_put_as_often_as_predicted(alike: Cluster, after_ms: float) -> None:
     told, seen = alike.predicted(1, 1, after_ms), alike.observed(1, 1, after_ms)
     truth = 0.0 if after_ms <= 0.5 else 1.0 - math.exp(-(after_ms - 0.5) / 4.0)
     assert seen == pytest.approx(truth, abs=TOLERANCE)
@@ -131,8 +131,8 @@ def test_quorums_that_overlap_miss_nothing(alike: Cluster, r: int, w: int) -> No
 
 
 @pytest.mark.slow
-def test_a_link_that_is_slow_in_one_direction_is_told_by_its_tail() -> None:
-    """From node 1 to node 3 it takes ten times as long as back: the age of replies tells which way the time went."""
+def test_a_link_that_is_slow_in_one_direction_shows_in_the_tail() -> None:
+    """The link from node 1 to node 3 is ten times as slow as the way back. The age of replies reveals the direction."""
     cluster = Cluster({**every_link(0.5, 1.0), (1, 3): (0.5, 10.0)})
     for after_ms in (2.0, 10.0):
         told, seen = cluster.predicted(1, 1, after_ms), cluster.observed(1, 1, after_ms)
@@ -141,7 +141,7 @@ def test_a_link_that_is_slow_in_one_direction_is_told_by_its_tail() -> None:
 
 @pytest.mark.parametrize("w", [2, 3])
 @pytest.mark.slow
-def test_waits_are_those_of_the_requests(alike: Cluster, w: int) -> None:
+def test_predicted_waits_match_those_of_the_requests(alike: Cluster, w: int) -> None:
     loop = alike.simulation.loop
     waits: list[float] = []
     for number in range(OBSERVED):

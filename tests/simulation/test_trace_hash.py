@@ -38,7 +38,7 @@ def test_equal_seeds_give_equal_traces_across_processes() -> None:
 
 
 @pytest.mark.extended
-def test_a_transcript_changes_nothing() -> None:
+def test_recording_a_transcript_does_not_change_the_run() -> None:
     lines: list[str] = []
     plain = run(2, SHORT)
     assert run(2, SHORT, lines.append).trace_hash == plain.trace_hash
@@ -46,7 +46,7 @@ def test_a_transcript_changes_nothing() -> None:
 
 
 @pytest.mark.slow
-def test_every_option_is_part_of_the_run() -> None:
+def test_every_option_affects_the_trace_hash() -> None:
     base = run(2, SHORT).trace_hash
     for change in ({"seconds": 3}, {"nodes": 4}, {"clients": 4}, {"keys": 4}, {"faults": ()}):
         assert run(2, replace(SHORT, **change)).trace_hash != base, change

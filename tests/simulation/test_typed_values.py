@@ -35,7 +35,7 @@ def test_no_increment_and_no_member_is_lost_or_doubled(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_without_faults_every_change_is_done() -> None:
+def test_without_faults_every_change_succeeds() -> None:
     outcome = run(1, SimOptions(seconds=8, cell_clients=6, faults=()))
     assert outcome.violations == []
     assert {name for name in outcome.operations if "cells" in name} == {"cells changed", "cells read"}
@@ -50,7 +50,7 @@ class Past:
         self.write = ElementWrite(None, 1 << 48, 1, 1)
 
     def has(self, change: Change, began: int, ended: int | None, stored: bool = True) -> Past:
-        """`change` took that long, or nobody knows what became of it (None)."""
+        """`change` took that long, or its outcome is unknown (None)."""
         entry = ElementWriteEntry(self.key, 0, change, began)
         if ended is not None:
             entry.ended_us, entry.acknowledged = ended, True
@@ -95,7 +95,7 @@ def test_fields_have_the_value_that_was_written_last() -> None:
     assert late.violations() == ["has b'1' in b'hm1', which was never written, in the end"]
 
 
-def test_reads_are_judged_until_something_was_lost() -> None:
+def test_reads_are_checked_until_a_legitimate_loss() -> None:
     past = Past(COUNTER).has(Change(ADD, COUNTER, 1), 1, 2)
     past.elements.reads.append(ElementReadEntry(past.key, 3, 4, 0, {}, {}))
     assert past.violations() == ["has 0 increments of client 0, and there were 1 to 1, read from 3 to 4 µs"]

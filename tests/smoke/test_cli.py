@@ -14,14 +14,14 @@ from tests.settled import eventually
 pytestmark = pytest.mark.integration
 
 
-def test_what_one_node_took_another_gives(shared_cluster: Cluster) -> None:
+def test_a_value_written_at_one_node_is_read_at_another(shared_cluster: Cluster) -> None:
     context = shared_cluster.output("put", "tour", "alice", '{"milk": 1}', node=1).decode().strip()
     assert shared_cluster.output("get", "tour", "alice", node=2) == b'{"milk": 1}'
     read = shared_cluster.document("get", "tour", "alice", node=3)
     assert (read["value"], read["context"]) == ('{"milk": 1}', context)
 
 
-def test_two_writers_with_one_context_leave_siblings_and_the_returned_context_settles_them(
+def test_two_writers_with_one_context_leave_siblings_and_the_returned_context_resolves_them(
     shared_cluster: Cluster,
 ) -> None:
     """The paper's §4.4: divergent versions are handed to the client, and its next write reconciles them."""
@@ -42,7 +42,7 @@ def test_an_absent_key_exits_with_4(shared_cluster: Cluster) -> None:
     shared_cluster.output("delete", "tour", "nobody", code=4)
 
 
-def test_delete_takes_what_is_there(shared_cluster: Cluster) -> None:
+def test_delete_removes_the_current_value(shared_cluster: Cluster) -> None:
     shared_cluster.output("put", "tour", "carol", "here")
     shared_cluster.output("delete", "tour", "carol", node=2)
     shared_cluster.output("get", "tour", "carol", node=3, code=4)

@@ -24,7 +24,7 @@ def db(shared_cluster: Cluster) -> Iterator[quorate.Client]:
         yield client
 
 
-def test_values_come_back_as_they_were(db: quorate.Client) -> None:
+def test_values_are_read_back_unchanged(db: quorate.Client) -> None:
     bucket = db.bucket("kinds")
     for key, value in {"json": {"milk": 1, "eggs": [1, 2.5, None, True]}, "text": "Käse", "bytes": b"\x00\xff"}.items():
         context = bucket.put(key, value)
@@ -35,7 +35,7 @@ def test_values_come_back_as_they_were(db: quorate.Client) -> None:
     assert bucket.get("bytes").siblings[0].last_modified.year >= 2024
 
 
-def test_absent_deleted_and_again(db: quorate.Client) -> None:
+def test_a_key_can_be_absent_deleted_and_created_again(db: quorate.Client) -> None:
     bucket = db.bucket("gone")
     assert not bucket.get("k")
     bucket.delete("k", context=bucket.put("k", 1))
@@ -64,7 +64,7 @@ def test_two_writers_with_one_context_leave_two_siblings_and_a_merge_one(db: quo
     assert carts.get("alice").value == written
 
 
-def test_keys_properties_and_documents(db: quorate.Client, shared_cluster: Cluster) -> None:
+def test_clients_list_keys_and_read_properties_and_documents(db: quorate.Client, shared_cluster: Cluster) -> None:
     bucket = db.bucket("listing")
     for index in range(30):
         bucket.put(f"k{index:02}", index)
@@ -82,7 +82,7 @@ def test_keys_properties_and_documents(db: quorate.Client, shared_cluster: Clust
     assert db.status() and db.where("listing", "k00")
 
 
-def test_what_the_cluster_refuses_is_a_caller_error(db: quorate.Client) -> None:
+def test_a_refused_request_raises_a_caller_error(db: quorate.Client) -> None:
     bucket = db.bucket("refused")
     with pytest.raises(CallerError, match="context"):
         bucket.put("k", 1, context="nonsense")

@@ -21,7 +21,7 @@ MIB = 1024 * 1024
 
 
 @pytest.mark.parametrize("key", [b"alice", b"a/b c", b"\x00\xff%2F:{x}", b"k" * 4096])
-def test_both_ports_mean_the_same_key(shared_cluster: Cluster, key: bytes) -> None:
+def test_the_redis_and_http_ports_reach_the_same_key(shared_cluster: Cluster, key: bytes) -> None:
     path = f"/v1/buckets/carts/keys/{quote_from_bytes(key, safe='')}"
     resp = redis.Redis(port=shared_cluster.port(2), socket_timeout=EVENT_TIMEOUT_S)
     put = ask(shared_cluster, 1, "PUT", path, b"milk", Content_Type="text/plain")
@@ -34,7 +34,7 @@ def test_both_ports_mean_the_same_key(shared_cluster: Cluster, key: bytes) -> No
     resp.close()
 
 
-def test_a_write_that_was_retried_is_one(shared_cluster: Cluster) -> None:
+def test_a_retried_write_counts_once(shared_cluster: Cluster) -> None:
     path = "/v1/buckets/carts/keys/retried"
     for number in (1, 2, 3):
         assert ask(shared_cluster, number, "PUT", path, b"once", Quorate_Operation="order-17").status == 204

@@ -18,7 +18,7 @@ def n5_is_missed(link: Link) -> bool:
     return hinted and reports["n1"]["peers"]["n5"]["state"] == "down"
 
 
-def test_a_killed_node(make_cluster: MakeCluster) -> None:
+def test_a_killed_node_fails_no_request_and_loses_no_write(make_cluster: MakeCluster) -> None:
     five = make_cluster(5, patient=True)
 
     def trouble(users: Users) -> None:

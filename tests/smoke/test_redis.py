@@ -33,7 +33,7 @@ def coordinator_of(client: RedisCluster, key: str, cluster: Cluster) -> tuple[st
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_redis_py(shared_cluster: Cluster, protocol: int) -> None:
+def test_redis_py_works_unchanged(shared_cluster: Cluster, protocol: int) -> None:
     bucket = f"sync{protocol}"
     with RedisCluster(host="127.0.0.1", port=shared_cluster.port(1), protocol=protocol) as client:
         assert len(client.get_nodes()) == NODES
@@ -69,7 +69,7 @@ def test_a_cluster_client_shows_why_a_command_is_refused(shared_cluster: Cluster
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_redis_py_with_contexts(shared_cluster: Cluster, protocol: int) -> None:
+def test_redis_py_can_use_contexts(shared_cluster: Cluster, protocol: int) -> None:
     key = f"contexts{protocol}:k"
     with RedisCluster(host="127.0.0.1", port=shared_cluster.port(2), protocol=protocol) as client:
         client.execute_command("KV.PUT", key, "one", "TYPE", "text/plain")
@@ -100,7 +100,7 @@ def test_each_key_goes_straight_to_its_coordinator(shared_cluster: Cluster, prot
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_redis_py_async(shared_cluster: Cluster, protocol: int) -> None:
+def test_asynchronous_redis_py_works_unchanged(shared_cluster: Cluster, protocol: int) -> None:
     async def work() -> None:
         async with AsyncRedisCluster(host="127.0.0.1", port=shared_cluster.port(1), protocol=protocol) as client:
             keys = [f"async{protocol}:{i}" for i in range(50)]
@@ -116,7 +116,7 @@ def test_redis_py_async(shared_cluster: Cluster, protocol: int) -> None:
     asyncio.run(work())
 
 
-def test_redis_py_without_cluster_mode(shared_cluster: Cluster) -> None:
+def test_redis_py_works_without_cluster_mode(shared_cluster: Cluster) -> None:
     """Any node answers for any key."""
     from redis import Redis
 

@@ -23,7 +23,7 @@ class Got:
 
 
 class FakeBucket:
-    """One version a key; a put with a context, but not the key's, would leave a sibling."""
+    """Stores one version of each key. A put with another context than the key's would leave a sibling."""
 
     def __init__(self, fail_every: int = 0) -> None:
         self.versions: dict[bytes, int] = {}

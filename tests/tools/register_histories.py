@@ -19,7 +19,7 @@ def read(value: object, start: int, end: int) -> Operation:
 
 
 def unknown(value: object, start: int, end: int | None = None) -> Operation:
-    """A write that may have happened at any time since, by `end` at last."""
+    """A write that may have happened at any time since it began, and by `end` at the latest."""
     return Operation(WRITE, value, start, end, UNKNOWN)
 
 

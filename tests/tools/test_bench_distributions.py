@@ -47,7 +47,7 @@ def assert_drawn_from(expected: list[float], counts: Counter[int], draws: int) -
     assert sum((count - mean) ** 2 / mean for mean, count in elements) < freedom + 5 * sqrt(2 * freedom)
 
 
-def test_uniform() -> None:
+def test_the_uniform_chooser_draws_keys_evenly() -> None:
     counts = Counter(islice(uniform(40, Random(1)), DRAWS))
     assert_drawn_from([1 / 40] * 40, counts, DRAWS)
 

@@ -69,7 +69,7 @@ def test_a_closed_loop_ends_when_its_time_is_over() -> None:
     assert recorded.seconds >= 0.02
 
 
-def test_an_open_loop_starts_everything_on_schedule_and_counts_from_there() -> None:
+def test_an_open_loop_starts_on_schedule_and_measures_from_the_scheduled_time() -> None:
     """One operation blocks the loop; those that were due in the meantime include the wait in their latency."""
     recorded = Recorded("get", 10.0)
     started = 0
@@ -96,8 +96,8 @@ def test_an_open_loop_starts_everything_on_schedule_and_counts_from_there() -> N
     assert (window["at_s"], window["success"], window["errors"]) == (0.0, 0.99, {"Unavailable": 1})
 
 
-def test_an_open_loop_does_not_turn_idly_between_arrivals() -> None:
-    """A timer of the loop below a millisecond fires immediately: waiting for it keeps a processor busy with nothing."""
+def test_an_open_loop_does_not_spin_between_arrivals() -> None:
+    """A loop timer below a millisecond fires immediately, so waiting for it would spin the processor."""
     waits_s: list[float] = []
 
     class Listening(uvloop.Loop):
@@ -187,7 +187,7 @@ def test_a_lost_put_is_a_stale_read_and_a_lost_key() -> None:
     asyncio.run(bench())
 
 
-def test_a_share_is_what_the_others_leave() -> None:
+def test_each_process_gets_its_own_share_of_the_load() -> None:
     whole = Load(concurrency=7, rate=90.0)
     shares = [whole.share(process, 3) for process in range(3)]
     assert [share.concurrency for share in shares] == [3, 2, 2]
@@ -215,7 +215,7 @@ def test_a_stopped_load_starts_nothing() -> None:
     assert bucket.calls == 0
 
 
-def test_a_preload_survives_a_busy_moment_and_names_what_never_works(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_preload_survives_brief_overload_and_reports_permanent_failures(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate_testing.bench.load.PRELOAD_PAUSE_S", 0)
     busy = FakeBucket(fail_every=3)
     asyncio.run(Bench(busy, LOAD).preload())

@@ -40,7 +40,7 @@ def recorded(outcomes: list[Any], process: int | None = None) -> Recorded:
 
 @given(OUTCOMES)
 @settings(max_examples=25)
-def test_processes_together_are_as_one(outcomes: list[Any]) -> None:
+def test_the_figures_of_several_processes_combine_like_those_of_one(outcomes: list[Any]) -> None:
     one = recorded(outcomes)
     first, *others = [pickle.loads(pickle.dumps(recorded(outcomes, process))) for process in range(3)]
     for other in others:
@@ -71,7 +71,7 @@ def test_outcomes_are_counted_in_the_window_in_which_they_were_due() -> None:
     assert fourth["errors"] == {"Overloaded": 1, "Unavailable": 1}
 
 
-def test_kinds_have_figures_of_their_own() -> None:
+def test_each_kind_of_operation_has_its_own_figures() -> None:
     outcomes = [(0, "get", 0.0, 0.001)] * 3 + [(0, "put", 0.0, 0.1), (0, "put", 0.0, "Unavailable")]
     report = recorded(outcomes).report()
     assert (report["failed_puts"], report["failed_gets"], report["success"]) == (1, 0, 0.8)
@@ -96,5 +96,5 @@ def test_percentiles_equal_those_of_the_sorted_list(seconds: list[float]) -> Non
         assert counted == pytest.approx(exact_ms, rel=1e-3, abs=1e-3)
 
 
-def test_nothing_has_no_latency() -> None:
+def test_an_empty_recording_has_no_latency() -> None:
     assert percentiles_ms(Counter(), (50, 99)) == [0, 0]

@@ -95,7 +95,7 @@ def test_the_latest_keys_are_the_most_popular() -> None:
         *("--workload a --value-bytes 5 --fields 2", "--output absent/run.json"),
     ],
 )
-def test_contradictions_are_refused(words: str, cluster: FakeCluster) -> None:
+def test_contradictory_options_are_refused(words: str, cluster: FakeCluster) -> None:
     assert run(["bench", *words.split()]) == 2
     assert cluster.buckets == {}
 
@@ -117,7 +117,7 @@ def test_two_runs_are_compared(bench: Bench, capfd: pytest.CaptureFixture[str]) 
 
 
 @pytest.mark.extended  # Importing matplotlib takes seconds.
-def test_runs_are_drawn(bench: Bench) -> None:
+def test_runs_are_plotted(bench: Bench) -> None:
     pytest.importorskip("matplotlib")
     bench("--workload", "get,put", "--output", "a.json", *FEW)
     assert bench("plot", "a.json", "--output", "a.svg") == [{"output": "a.svg"}]

@@ -38,7 +38,7 @@ def bench(cluster: FakeCluster, capfd: pytest.CaptureFixture[str]) -> Callable[.
     return call
 
 
-def test_puts_then_gets(cluster: FakeCluster, bench: Callable[..., list[dict[str, Any]]]) -> None:
+def test_bench_runs_puts_and_then_gets(cluster: FakeCluster, bench: Callable[..., list[dict[str, Any]]]) -> None:
     for words in ((), ("run",), ("--value-bytes", "10")):
         put, get = bench(*words)
         assert (put["phase"], get["phase"]) == ("put", "get")
@@ -49,7 +49,7 @@ def test_puts_then_gets(cluster: FakeCluster, bench: Callable[..., list[dict[str
     assert {len(value) for value in cluster.buckets[b"bench"].values.values()} == {10}
 
 
-def test_windows_stand_before_their_phase(bench: Callable[..., list[dict[str, Any]]]) -> None:
+def test_windows_are_printed_before_their_phase(bench: Callable[..., list[dict[str, Any]]]) -> None:
     *windows, report = bench("--workload", "mixed", "--windows", "0.1", "--rate", "500", "--distribution", "zipfian")
     assert [window["at_s"] for window in windows] == pytest.approx([0.1 * number for number in range(len(windows))])
     assert all("unix_ms" in window for window in windows)
@@ -65,7 +65,7 @@ def test_windows_stand_before_their_phase(bench: Callable[..., list[dict[str, An
         (["--processes", "5", "--keys", "4"], "needs --keys 5 or more"),
     ],
 )
-def test_contradictions_are_refused(
+def test_contradictory_options_are_refused(
     words: list[str], said: str, cluster: FakeCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["bench", *words]) == 2
@@ -73,7 +73,7 @@ def test_contradictions_are_refused(
     assert cluster.buckets == {}, "before anything was asked of the cluster"
 
 
-def test_people_read_a_table(cluster: FakeCluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_default_output_is_a_table(cluster: FakeCluster, capfd: pytest.CaptureFixture[str]) -> None:
     assert run(["bench", "--workload", "mixed,get", "--check", *FEW]) == 0
     captured = capfd.readouterr()
     assert [line.split()[0] for line in captured.out.splitlines()] == ["ops/s", "mixed", "gets", "puts", "get", "20"]
@@ -97,7 +97,7 @@ def test_a_checked_run_ends_with_a_verdict(
     assert "StaleRead" in capfd.readouterr().out
 
 
-def test_processes_add_up(bench: Callable[..., list[dict[str, Any]]]) -> None:
+def test_the_figures_of_several_processes_add_up(bench: Callable[..., list[dict[str, Any]]]) -> None:
     mixed, verdict = bench("--workload", "mixed", "--check", "--processes", "3", "--rate", "300")
     assert mixed["count"] == 30
     assert verdict == {"keys": 20, "lost": 0, "unread": 0, "phase": "check"}

@@ -126,7 +126,7 @@ def test_the_build_appears_when_it_is_complete(checkout: Checkout) -> None:
     assert checkout.package.ask().stdout.startswith("compiled")
 
 
-def test_what_was_cut_short_leaves_nothing_that_counts(checkout: Checkout) -> None:
+def test_an_interrupted_build_leaves_nothing_usable(checkout: Checkout) -> None:
     process = checkout.compile()
     checkout.wait_begun()
     os.killpg(process.pid, 9)
@@ -140,7 +140,7 @@ def test_what_was_cut_short_leaves_nothing_that_counts(checkout: Checkout) -> No
     assert not list((checkout.path / "build").glob("compiling-*"))
 
 
-def test_two_at_once_compile_once(checkout: Checkout) -> None:
+def test_two_concurrent_builds_compile_once(checkout: Checkout) -> None:
     first = checkout.compile()
     checkout.wait_begun()
     second = checkout.compile()
@@ -149,7 +149,7 @@ def test_two_at_once_compile_once(checkout: Checkout) -> None:
     assert last_line(first) == last_line(second) == "The hot modules are compiled."
 
 
-def test_a_source_that_changes_meanwhile_runs_as_it_is_now(checkout: Checkout) -> None:
+def test_a_source_that_changes_during_the_build_runs_in_its_new_form(checkout: Checkout) -> None:
     process = checkout.compile()
     checkout.wait_begun()
     (checkout.package.path / "one.py").write_text("# changed\n")
@@ -196,7 +196,7 @@ def test_a_run_reports_a_compiler_that_has_ended(checkout: Checkout, order: str,
     assert process.returncode == signal.SIGTERM, "the cluster has received the signal"
 
 
-def test_the_background_tries_once_what_cannot_be_compiled(checkout: Checkout) -> None:
+def test_a_failing_background_build_is_tried_only_once(checkout: Checkout) -> None:
     process = checkout.compile()
     checkout.wait_begun()
     checkout.go_on.write_text("fail")

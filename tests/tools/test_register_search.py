@@ -24,7 +24,7 @@ def cas(expected: object, value: object, start: int, end: int) -> Operation:
 
 
 def missed(expected: object, value: object, start: int, end: int) -> Operation:
-    """A compare-and-set that found something else."""
+    """A compare-and-set that found another value."""
     return Operation(CAS, value, start, end, expected=expected, swapped=False)
 
 
@@ -33,7 +33,7 @@ def unsure(expected: object, value: object, start: int, end: int | None = None) 
 
 
 def added(amount: int, start: int) -> Operation:
-    """An increment that nobody answered."""
+    """An increment that got no answer."""
     return Operation(ADD, amount, start, None, UNKNOWN)
 
 
@@ -103,7 +103,7 @@ def test_a_good_history_is_linearizable(history: list[Operation]) -> None:
 
 
 @pytest.mark.parametrize("history", [*BAD.values(), *BAD_CAS.values()], ids=[*BAD, *BAD_CAS])
-def test_a_bad_history_is_not_and_says_where_every_order_ends(history: list[Operation]) -> None:
+def test_a_bad_history_is_not_linearizable_and_shows_where_every_order_fails(history: list[Operation]) -> None:
     judgement = search(history)
     assert judgement.verdict == NOT_LINEARIZABLE
     assert judgement.offenders
@@ -118,19 +118,19 @@ def test_the_explanation_says_what_the_register_held() -> None:
 
 
 def hard(writers: int) -> list[Operation]:
-    """Writes that overlap all, and a read of what none of them wrote last: every order of them has to be tried."""
+    """Writes that all overlap, and a read of a value that none of them wrote last. Every order has to be tried."""
     together = [write(number, 0, 1_000) for number in range(1, writers + 1)]
     return [*together, read(1, 2_000, 2_001), read(2, 2_002, 2_003)]
 
 
-def test_a_search_that_reaches_its_bound_knows_nothing() -> None:
+def test_a_search_that_reaches_its_bound_is_undecided() -> None:
     judgement = search(hard(12), states_max=500)
     assert judgement.verdict == UNDECIDED
     assert judgement.states == 500
     assert "500 states" in judgement.explanation
 
 
-def test_the_memo_makes_of_all_orders_all_sets() -> None:
+def test_memoization_reduces_orders_to_sets() -> None:
     """Of eight writes that overlap there are 40,320 orders, and 8 · 2⁷ pairs of a set and the last of it."""
     judgement = search(hard(8))
     assert judgement.verdict == NOT_LINEARIZABLE
@@ -144,12 +144,12 @@ def test_reads_cost_no_states() -> None:
     assert judgement.states <= 3
 
 
-def test_a_long_chain_is_no_recursion() -> None:
+def test_a_long_chain_needs_no_recursion() -> None:
     history = [cas(number or None, number + 1, 10 * number, 10 * number + 12) for number in range(3_000)]
     assert search(history).verdict == LINEARIZABLE
 
 
-def test_writes_of_unknown_outcome_that_nobody_noticed_cost_nothing() -> None:
+def test_unobserved_writes_of_unknown_outcome_add_no_states() -> None:
     history = [unknown(number, 0) for number in range(100, 200)]
     history += [write(number, 10 * number, 10 * number + 1) for number in range(1, 50)]
     history += [read(number, 10 * number + 2, 10 * number + 3) for number in range(1, 50)]

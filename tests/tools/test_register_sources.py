@@ -1,4 +1,4 @@
-"""What is brought before the judges of registers: keys of a run, and what operators did to the cluster's metadata."""
+"""The histories that the linearizability checkers get: the keys of a run, and operators' changes of the metadata."""
 
 from __future__ import annotations
 
@@ -49,13 +49,13 @@ class TestOfHistory:
         history = History(writes or [put(1, 0), put(2, 10), put(3, 20, delete=True)], list(reads))
         return measure_registers(history, [KEY], observer_of(*STORED), QUORUM).counts
 
-    def test_a_read_saw_the_write_of_what_it_shows(self) -> None:
+    def test_a_read_is_matched_with_the_write_of_its_value(self) -> None:
         assert self.reads(get(30, {A: 1}, ONE), get(40, {A: 1, B: 1}, TWO)) == [1, 2]
 
-    def test_what_is_shown_counts_and_not_what_should_have_been(self) -> None:
+    def test_the_returned_value_counts_and_not_the_expected_one(self) -> None:
         assert self.reads(get(30, {A: 1, B: 1}, ONE)) == [1]
 
-    def test_a_read_of_nothing_is_told_by_what_it_knows(self) -> None:
+    def test_an_empty_read_is_matched_by_its_context(self) -> None:
         assert self.reads(get(30, {})) == [None], "never written"
         assert self.reads(get(30, {A: 2, B: 1})) == [3], "the delete stands"
         assert self.reads(get(30, {A: 1, B: 1})) == [2], "it has expired"
@@ -79,13 +79,13 @@ class TestOfHistory:
         assert "must come and go" in found.first_bad.explanation
         assert found.operations == 3
 
-    def test_reads_without_a_majority_and_sloppy_ones_are_left_out(self) -> None:
+    def test_reads_without_a_majority_and_sloppy_reads_are_left_out(self) -> None:
         sloppy = get(30, {A: 1}, ONE)
         sloppy.strict = False
         assert self.reads(get(30, {A: 1}, ONE, r=1), sloppy) == []
 
     @pytest.mark.parametrize(("w", "acked"), [(1, True), (2, False)])
-    def test_a_write_without_a_majority_may_come_at_any_time(self, w: int, acked: bool) -> None:
+    def test_a_write_without_a_majority_may_take_effect_at_any_time(self, w: int, acked: bool) -> None:
         writes = [put(1, 0), put(2, 10, w=w, acked=acked)]
         late = (get(30, {A: 1}, ONE), get(40, {A: 1, B: 1}, TWO))
         assert self.measured(*late, writes=writes)[LINEARIZABLE] == 1
@@ -99,13 +99,13 @@ class TestOfHistory:
             (WRITE, 10, 13, OK)
         ]
 
-    def test_a_write_that_was_not_done_is_none(self) -> None:
+    def test_a_write_that_was_not_done_is_left_out(self) -> None:
         failed = put(1, 10, acked=False)
         failed.attempts_unknown = 0
         assert failed.outcome == FAILED
         assert registers_of(History([failed], []), [KEY], observer_of(), QUORUM)[KEY] == []
 
-    def test_other_keys_and_collected_ones_are_no_registers(self) -> None:
+    def test_other_keys_and_collected_keys_are_not_checked_as_registers(self) -> None:
         history = History([put(1, 0)], [get(30, {A: 1}, ONE)])
         graves = Graves(horizon_ms=int, now_us=int, replicas=lambda key: (), known=lambda member, key: None)
         assert registers_of(history, [b"other"], observer_of(*STORED), QUORUM, graves) == {b"other": []}
@@ -121,7 +121,7 @@ QUIET_US = 1_000
 
 
 class Story:
-    """An operator's log, told in few words. Every order takes 10 µs."""
+    """A compact way to write an operator's log. Every command takes 10 µs."""
 
     def __init__(self) -> None:
         self.log = OperatorLog({TTL: "0"})
@@ -139,7 +139,7 @@ class Story:
         return self
 
     def newest(self, *plans: tuple[str | None, int]) -> Story:
-        """Newest rings: (the plan under way, when somebody first went by it)."""
+        """The newest rings, each as the plan in progress and the time when a node first used it."""
         for plan, at_us in plans:
             self.log.newest(plan, {}, at_us)
         return self
@@ -214,14 +214,14 @@ BAD = {
 
 class TestMetadata:
     @pytest.mark.parametrize("story", GOOD.values(), ids=GOOD)
-    def test_what_one_register_may_do_is_good(self, story: Story) -> None:
+    def test_legal_register_histories_pass(self, story: Story) -> None:
         assert story.checks == []
 
     @pytest.mark.parametrize("story", BAD.values(), ids=BAD)
-    def test_what_it_may_not_do_is_found(self, story: Story) -> None:
+    def test_illegal_register_histories_are_found(self, story: Story) -> None:
         assert story.checks == ["M"]
 
-    def test_the_newest_rings_are_reads(self) -> None:
+    def test_the_newest_rings_count_as_reads(self) -> None:
         story = Story().set("1", 0).set("2", 20)
         for value, at_us in (("0", 2), ("1", 15), ("2", 25)):
             story.log.newest(None, {TTL: value}, at_us)
@@ -238,17 +238,17 @@ class TestMetadata:
         assert findings.operations == 4
         assert "'the plan under way'" in findings.violations[0].message
 
-    def test_a_search_that_gives_up_is_counted_and_accuses_nobody(self) -> None:
+    def test_a_search_that_gives_up_is_counted_and_reports_no_violation(self) -> None:
         story = Story().commit("p", 0).ran("p", 5, 50)
         findings = check_metadata(story.log, QUIET_US, states_max=0)
         assert findings.counts[UNDECIDED] == 1
         assert findings.violations == []
 
-    def test_what_an_answer_says(self) -> None:
+    def test_an_answer_is_translated_into_an_outcome(self) -> None:
         assert [outcome_of(reply) for reply in (DONE, NOT_DONE, NOBODY_KNOWS)] == [OK, FAILED, UNKNOWN]
         assert outcome_of(Failure("caller", "another plan is under way")) == FAILED
 
-    def test_orders_have_values_of_their_own_and_one_answer(self) -> None:
+    def test_each_command_has_a_unique_value_and_one_answer(self) -> None:
         log = OperatorLog({TTL: "0"})
         with pytest.raises(AssertionError, match="nobody asked for"):
             log.invoked(TTL, "0", 5)
@@ -258,8 +258,8 @@ class TestMetadata:
             log.answered(number, DONE, 9)
 
 
-def test_an_order_that_was_given_twice_may_have_been_done_by_either() -> None:
-    """Both are told of success, as the second one finds done what it asks for."""
+def test_a_command_that_was_sent_twice_may_have_been_applied_by_either_attempt() -> None:
+    """Both attempts succeed, because the second finds its change already made."""
     log = OperatorLog()
     first = log.invoked(PLANS, "plan", 10, by="n1")
     log.repeated(first)

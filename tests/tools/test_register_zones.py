@@ -26,7 +26,7 @@ def test_a_good_history_is_linearizable(history: list[Operation]) -> None:
 
 
 @pytest.mark.parametrize("history", BAD.values(), ids=BAD)
-def test_a_bad_history_is_not_and_the_offenders_are_named(history: list[Operation]) -> None:
+def test_a_bad_history_is_not_linearizable_and_the_offenders_are_named(history: list[Operation]) -> None:
     judgement = judge_zones(history)
     assert judgement.verdict == NOT_LINEARIZABLE
     assert all(repr(operation.value) in judgement.explanation for operation in judgement.offenders)
@@ -34,7 +34,7 @@ def test_a_bad_history_is_not_and_the_offenders_are_named(history: list[Operatio
     assert judge_zones(history[::-1]).verdict == NOT_LINEARIZABLE
 
 
-def test_the_explanation_names_the_two_values_and_when() -> None:
+def test_the_explanation_names_the_two_values_and_their_times() -> None:
     history = [write("old", 0, 1), write("new", 2, 3), read("old", 4, 5)]
     assert judge_zones(history).explanation == (
         "'new' must come and go while the other is there: 'new' is in write('new') from 2 to 3 µs;"
@@ -45,7 +45,7 @@ def test_the_explanation_names_the_two_values_and_when() -> None:
 @pytest.mark.parametrize(
     "odd", [Operation(CAS, 2, 2, 3, expected=1), write(1, 5, 6)], ids=["compare-and-set", "a value written twice"]
 )
-def test_what_zones_cannot_judge_stays_undecided(odd: Operation) -> None:
+def test_a_history_that_zones_cannot_check_stays_undecided(odd: Operation) -> None:
     judgement = judge_zones([write(1, 0, 1), odd])
     assert judgement.verdict == UNDECIDED
     assert odd in judgement.offenders
@@ -60,12 +60,12 @@ def test_what_zones_cannot_judge_stays_undecided(odd: Operation) -> None:
         Operation(CAS, 1, 5, 6, UNKNOWN, swapped=False),
     ],
 )
-def test_an_operation_that_cannot_be_is_refused(odd: Operation) -> None:
+def test_an_impossible_operation_is_refused(odd: Operation) -> None:
     with pytest.raises(ValueError, match="µs"):
         judge_zones([odd])
 
 
-def test_a_long_history_is_judged_as_a_whole() -> None:
+def test_a_long_history_is_checked_as_a_whole() -> None:
     """A single stale read among twenty thousand operations."""
     history = []
     for number in range(10_000):

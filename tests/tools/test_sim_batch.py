@@ -31,7 +31,7 @@ def test_results_come_in_the_order_of_the_tasks() -> None:
         assert 1 <= len(processes) <= 2 and os.getpid() not in processes, "processes are used again"
 
 
-def test_a_process_that_dies_costs_its_task_alone() -> None:
+def test_a_process_that_dies_fails_only_its_own_task() -> None:
     with Workers(work, 2, limit_s=LIMIT_S) as workers:
         results = list(workers.results([1, 13, 2, 7, 3]))
     lost = [isinstance(result, WorkerLost) for result in results]
@@ -39,7 +39,7 @@ def test_a_process_that_dies_costs_its_task_alone() -> None:
     assert "exit code 3" in str(results[1]) and "exit code 1" in str(results[3])
 
 
-def test_a_task_without_end_is_ended() -> None:
+def test_an_endless_task_is_stopped() -> None:
     with Workers(work, 1, limit_s=10.0) as workers:  # The limit includes the start of a process.
         first, second = workers.results([99, 1])
     assert isinstance(first, WorkerLost) and "took longer than 10 s" in str(first)
@@ -52,7 +52,7 @@ def test_processes_that_never_start_end_the_batch() -> None:
             assert isinstance(result, WorkerLost) and number < LOST_IN_A_ROW_MAX
 
 
-def test_tasks_are_taken_as_they_are_needed_and_a_new_call_forgets_the_old() -> None:
+def test_tasks_are_fetched_lazily_and_a_new_call_drops_the_old_ones() -> None:
     taken: list[int] = []
 
     def endless() -> Iterator[int]:
@@ -67,7 +67,7 @@ def test_tasks_are_taken_as_they_are_needed_and_a_new_call_forgets_the_old() -> 
         assert [result[0] for result in again] == [1, 2, 3]
 
 
-def test_closing_ends_processes_in_the_midst_of_a_task() -> None:
+def test_closing_stops_processes_during_a_task() -> None:
     before = set(multiprocessing.active_children())
     with closing(Workers(work, 2, limit_s=LIMIT_S)) as workers:
         assert next(workers.results([1, 99])) is not None
@@ -76,7 +76,7 @@ def test_closing_ends_processes_in_the_midst_of_a_task() -> None:
     assert not any(process.is_alive() for process in started)
 
 
-def test_a_seed_of_string_hashes_is_that_of_the_processes_and_of_nobody_else(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_hash_seed_applies_only_to_the_worker_processes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONHASHSEED", "77")
     hashes = set()
     for hash_seed in (1, 4242, 1):
@@ -92,14 +92,14 @@ def test_workers_give_the_same_outcomes_in_the_order_of_the_seeds() -> None:
     assert list(run_batch(range(4), OPTIONS, jobs=2)) == list(run_batch(range(4), OPTIONS, jobs=1))
 
 
-def test_each_seed_twice() -> None:
+def test_each_seed_can_run_twice() -> None:
     found = list(run_twice(range(2), OPTIONS, jobs=2))
     assert [difference for _, difference in found] == [None, None]
     assert [outcome for outcome, _ in found] == [run(seed, OPTIONS) for seed in range(2)]
 
 
-def test_two_runs_that_differ_are_told_apart_event_by_event(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Stands for an order that depends on hashes: the second process runs with other options."""
+def test_two_runs_that_differ_are_compared_event_by_event(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Simulates an order that depends on hashes, by running the second process with other options."""
     real = run_batch
 
     def batch(seeds: list[int], options: SimOptions, jobs: int, hash_seed: int) -> Iterator[Outcome]:

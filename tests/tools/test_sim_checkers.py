@@ -36,14 +36,14 @@ class TestNoLoss:
         final = record({A: 3}, sibling(A, 3, b"three"))
         assert check_no_loss([unseen, second, third], final, observer_of(SECOND, final), False) == []
 
-    def test_a_standing_value_is_kept(self) -> None:
+    def test_a_surviving_value_passes_the_check(self) -> None:
         assert check_no_loss([write(b"one", acked={A: 1})], FIRST, observer_of(FIRST), False) == []
 
-    def test_a_value_that_vanished_is_lost(self) -> None:
+    def test_a_value_that_vanished_is_reported_as_lost(self) -> None:
         writes = [write(b"one", acked={A: 1})]
         assert checks(check_no_loss(writes, NOTHING, observer_of(FIRST), False)) == ["D"]
 
-    def test_a_value_taken_for_old_without_anyone_replacing_it_is_lost(self) -> None:
+    def test_a_value_dropped_without_being_replaced_is_reported_as_lost(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={A: 2})]
         assert checks(check_no_loss(writes, SECOND, observer_of(FIRST, SECOND), False)) == ["D"]
 
@@ -59,7 +59,7 @@ class TestNoLoss:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, context={A: 1})]
         assert checks(check_no_loss(writes, SECOND, observer_of(FIRST, SECOND), False)) == ["D"]
 
-    def test_a_replacement_that_is_itself_unknown_in_the_end_excuses_nothing(self) -> None:
+    def test_a_replacement_that_is_missing_in_the_end_does_not_excuse_a_loss(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, unknown=True, context={A: 1})]
         final = record({A: 1})
         assert checks(check_no_loss(writes, final, observer_of(FIRST, SECOND), False)) == ["D"]
@@ -71,7 +71,7 @@ class TestNoLoss:
         writes[1].acks[0].clock = {B: 1}
         assert checks(check_no_loss(writes, record({A: 1, B: 1}, sibling(B, 1, b"two")), blind, False)) == ["D"]
 
-    def test_last_write_wins_loses_to_a_later_time_and_to_nothing_else(self) -> None:
+    def test_under_last_write_wins_only_a_later_write_may_replace_a_value(self) -> None:
         early, late = sibling(A, 1, b"one", time=5), sibling(B, 1, b"two", time=9)
         observer = observer_of(record({A: 1}, early), record({B: 1}, late))
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={B: 1})]
@@ -102,10 +102,10 @@ class TestNoLoss:
 class TestNothingBack:
     WRITES = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={A: 2}, context={A: 1})]
 
-    def test_a_replaced_value_stays_away(self) -> None:
+    def test_a_replaced_value_that_stays_away_passes(self) -> None:
         assert check_nothing_back(self.WRITES, SECOND, observer_of(FIRST, SECOND)) == []
 
-    def test_a_replaced_value_is_back(self) -> None:
+    def test_a_replaced_value_that_returns_is_reported(self) -> None:
         both = record({A: 2}, sibling(A, 1, b"one"), sibling(A, 2, b"two"))
         assert checks(check_nothing_back(self.WRITES, both, observer_of(FIRST, SECOND))) == ["Z"]
 
@@ -113,7 +113,7 @@ class TestNothingBack:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, unknown=True, context={A: 1})]
         assert check_nothing_back(writes, FIRST, observer_of(FIRST, SECOND)) == []
 
-    def test_a_put_ends_the_other_attempts_at_what_it_has_read(self) -> None:
+    def test_a_put_replaces_the_other_attempts_of_the_writes_that_it_has_read(self) -> None:
         first, retry = [sibling(actor, 1, b"one", operation=7) for actor in (A, B)]
         writes = [write(b"one", operation=7), write(b"two", number=1, context={A: 1}, shown=[first])]
 
@@ -124,7 +124,7 @@ class TestNothingBack:
         assert judged(retry) == judged(sibling(B, 1, b"other", operation=8), sibling(A, 2, b"two")) == []
         assert judged(retry, sibling(A, 2, b"two", time=200_000 << 16)) == []
 
-    def test_so_do_the_puts_that_descend_from_it(self) -> None:
+    def test_later_puts_also_replace_the_attempts_that_their_ancestors_read(self) -> None:
         first, second, third = sibling(A, 1, b"one", operation=7), sibling(A, 2, b"two"), sibling(A, 3, b"three")
         final = Record({A: 3, B: 1}, [third, Sibling(B, 1, 1, b"one", operation=7, ended=(7,))])
         last = write(b"three", number=2, acked={A: 3}, shown=[second])
@@ -134,11 +134,11 @@ class TestNothingBack:
 
 
 class TestReplicasEqual:
-    def test_equal_replicas_and_nobody_else(self) -> None:
+    def test_equal_replicas_without_stray_copies_pass(self) -> None:
         assert check_replicas_equal(KEY, (1, 2), {1: b"x", 2: b"x", 3: None}) == []
         assert check_replicas_equal(KEY, (1, 2), {1: None, 2: None, 3: None}) == []
 
-    def test_different_or_missing_or_stray_copies(self) -> None:
+    def test_different_missing_or_stray_copies_are_reported(self) -> None:
         assert checks(check_replicas_equal(KEY, (1, 2), {1: b"x", 2: b"y", 3: None})) == ["C"]
         assert checks(check_replicas_equal(KEY, (1, 2), {1: b"x", 2: None, 3: None})) == ["C"]
         assert checks(check_replicas_equal(KEY, (1, 2), {1: b"x", 2: b"x", 3: b"x"})) == ["C"]
@@ -152,21 +152,21 @@ class TestQuorumReads:
         history = History([write(b"one", number=1, acked={A: 1}, w=w)], [read], losses_us or [])
         return checks(check_quorum_reads(history, observer_of(FIRST), 3))
 
-    def test_a_read_that_knows_the_write(self) -> None:
+    def test_a_read_that_includes_the_write_passes(self) -> None:
         assert self.judge(self.read(20, {A: 1})) == []
         assert self.judge(self.read(20, {A: 3, B: 1})) == []
 
-    def test_a_read_that_missed_it(self) -> None:
+    def test_a_read_that_missed_the_write_is_reported(self) -> None:
         assert self.judge(self.read(20, {B: 1})) == ["R"]
         assert self.judge(self.read(20, {}, r=1), w=3) == ["R"]
 
-    def test_a_read_that_need_not_know_it(self) -> None:
+    def test_a_read_that_need_not_include_the_write_passes(self) -> None:
         assert self.judge(self.read(12, {})) == [], "it began before the acknowledgement"
         assert self.judge(self.read(15, {})) == [], "or at the same moment"
         assert self.judge(self.read(20, {}, r=1)) == [], "R+W is not above N"
         assert self.judge(self.read(20, {}, r=2), w=1) == []
 
-    def test_losses_that_the_promise_allows(self) -> None:
+    def test_losses_that_the_guarantee_allows_pass(self) -> None:
         assert self.judge(self.read(30, {}), losses_us=[20]) == [], "the copy may be gone"
         assert self.judge(self.read(30, {}), losses_us=[12]) == [], "it was lost while the write was under way"
         assert self.judge(self.read(30, {}), losses_us=[32]) == [], "a loss during the read"
@@ -189,7 +189,7 @@ class TestNotFound:
         history = History([entry], [ReadEntry(KEY, r, 30, 35, clock or {}, [], strict=False)], **losses)
         return checks(check_not_found(history, observer_of(FIRST).acked_dots, 3, 2))
 
-    def test_one_of_those_that_were_asked_must_have_known(self) -> None:
+    def test_one_of_the_queried_replicas_must_have_had_the_write(self) -> None:
         assert self.judge(write_replicas=2, r=2) == self.judge(write_replicas=3, r=1) == ["N"]
         assert (
             self.judge(write_replicas=1, r=2)
@@ -199,7 +199,7 @@ class TestNotFound:
         )
         assert self.judge(write_replicas=2, r=2, clock={A: 1}) == [], "it knew the value, and what has deleted it"
 
-    def test_losses_that_the_promise_allows(self) -> None:
+    def test_losses_that_the_guarantee_allows_pass(self) -> None:
         assert self.judge(write_replicas=2, r=2, losses_us=[20]) == []
         assert self.judge(write_replicas=2, r=2, losses_us=[20], wipes_us=[20]) == ["N"], "the new disk is filled first"
         assert self.judge(write_replicas=1, r=3, losses_us=[20], wipes_us=[20]) == []
@@ -207,36 +207,36 @@ class TestNotFound:
 
 
 class TestFailedNeverAppears:
-    def test_a_failed_write_on_a_disk(self) -> None:
+    def test_a_failed_write_on_a_disk_is_reported(self) -> None:
         history = History([write(b"one")])
         assert checks(check_failed_never_appears(history, observer_of(FIRST), {})) == ["F"]
         assert check_failed_never_appears(history, Observer(), {}) == []
 
-    def test_unknown_and_acknowledged_writes_may_be_there(self) -> None:
+    def test_unknown_and_acknowledged_writes_may_be_stored(self) -> None:
         for entry in (write(b"one", unknown=True), write(b"one", acked={A: 1}), write(b"one", attempts_open=1)):
             assert check_failed_never_appears(History([entry]), observer_of(FIRST), {KEY: FIRST}) == []
 
-    def test_a_failed_or_foreign_value_in_an_answer(self) -> None:
+    def test_a_failed_or_foreign_value_in_an_answer_is_reported(self) -> None:
         answer = ReadEntry(KEY, 2, 0, 1, {A: 1}, [sibling(A, 1, b"one")])
         assert checks(check_failed_never_appears(History([write(b"one")], [answer]), Observer(), {})) == ["F"]
         assert checks(check_failed_never_appears(History([], [answer]), Observer(), {})) == ["F"]
         elsewhere = WriteEntry(0, KEY + b"2", b"one", attempts_unknown=1)
         assert checks(check_failed_never_appears(History([elsewhere], [answer]), Observer(), {})) == ["F"]
 
-    def test_a_failed_value_in_the_final_record(self) -> None:
+    def test_a_failed_value_in_the_final_record_is_reported(self) -> None:
         assert checks(check_failed_never_appears(History([write(b"one")]), Observer(), {KEY: FIRST})) == ["F"]
 
 
 class TestObserver:
-    def test_a_dot_stands_for_one_event(self) -> None:
+    def test_a_dot_names_only_one_write(self) -> None:
         assert observer_of(FIRST, SECOND).violations == []
         reused = observer_of(FIRST, record({A: 1}, sibling(A, 1, b"another")))
         assert checks(reused.violations) == ["dot"]
 
-    def test_a_record_that_breaks_its_invariants(self) -> None:
+    def test_a_record_that_breaks_its_invariants_is_reported(self) -> None:
         assert checks(observer_of(record({}, sibling(A, 1, b"one"))).violations) == ["record"]
 
-    def test_dots_of_a_write_by_value_and_by_operation(self) -> None:
+    def test_the_dots_of_a_write_are_found_by_value_and_by_operation(self) -> None:
         twice = record({A: 1, B: 2}, sibling(A, 1, b"one", operation=4), sibling(B, 2, b"one", operation=4))
         observer = observer_of(FIRST, twice)
         assert observer.dots_of(write(b"one")) == [(A, 1)]
@@ -255,7 +255,7 @@ class TestObserver:
         assert observer.acked_clocks() == {KEY: {A: 2}}
 
 
-def test_a_sloppy_write_or_read_says_nothing_about_quorums() -> None:
+def test_sloppy_writes_and_reads_are_not_checked_against_quorums() -> None:
     for strict_write, strict_read, expected in ((True, True, ["R"]), (False, True, []), (True, False, [])):
         history = History(
             writes=[write(b"one", acked={A: 1}, strict=strict_write)],
@@ -289,7 +289,7 @@ class Disks:
         return self.copies.can_lose({KEY: {A: 1}}, victim, wiped, others_too)
 
 
-def test_a_hint_is_a_copy_unless_the_write_was_strict() -> None:
+def test_a_hint_counts_as_a_copy_unless_the_write_was_strict() -> None:
     lab = Disks(synced=False)
     lab.store(1, FIRST)
     lab.hint(4, 2, FIRST)
@@ -299,7 +299,7 @@ def test_a_hint_is_a_copy_unless_the_write_was_strict() -> None:
     assert lab.copies.hints_left() == {4: 2}
 
 
-def test_what_is_not_synced_is_no_durable_copy() -> None:
+def test_an_unsynced_write_is_not_a_durable_copy() -> None:
     lab = Disks(synced=True)
     lab.store(1, FIRST)
     lab.hint(4, 2, FIRST)
@@ -308,7 +308,7 @@ def test_what_is_not_synced_is_no_durable_copy() -> None:
     assert lab.copies.count(KEY, (A, 1), strict=False) == 1
 
 
-def test_a_disk_may_go_while_a_hint_elsewhere_holds_what_it_held_but_not_one_for_it() -> None:
+def test_a_disk_may_be_lost_if_a_hint_elsewhere_has_its_data_unless_the_hint_is_for_it() -> None:
     lab = Disks(synced=False)
     lab.store(2, FIRST)
     assert not lab.may_lose(2)
@@ -330,7 +330,7 @@ def test_the_holder_of_the_only_copy_may_not_lose_its_unsynced_hint() -> None:
     assert lab.may_lose(4, wiped=False)
 
 
-def test_the_observer_sees_dots_in_hints_and_hints_that_go() -> None:
+def test_the_observer_sees_dots_in_hints_and_the_removal_of_hints() -> None:
     observer = Observer()
     removed: list[tuple[int, int, bytes, VersionVector]] = []
     observer.on_hint_removed = lambda *hint: removed.append(hint)
@@ -346,7 +346,7 @@ def test_the_observer_sees_dots_in_hints_and_hints_that_go() -> None:
     assert removed == [(4, 2, KEY, {A: 1})]
 
 
-def test_a_damaged_record_is_no_copy() -> None:
+def test_a_damaged_record_does_not_count_as_a_copy() -> None:
     lab = Disks(synced=False)
     for member in (1, 2):
         lab.store(member, FIRST)
@@ -357,8 +357,8 @@ def test_a_damaged_record_is_no_copy() -> None:
     assert lab.may_lose(1), "the hint is a copy"
 
 
-def test_a_write_has_seen_what_came_in_the_same_turn_and_does_not_stand_beside_it() -> None:
-    """Another's write and one that overwrites it reach the disk as one batch: nothing is lost."""
+def test_a_write_replaces_values_that_arrived_in_the_same_loop_turn() -> None:
+    """Another client's write, and one that overwrites it, reach the disk in one batch. Nothing is lost."""
     final = record({A: 1, B: 1}, sibling(A, 1, b"new"))
     observer = observer_of(final)
     assert observer.seen_clock(KEY, (A, 1)) == {A: 0, B: 1}

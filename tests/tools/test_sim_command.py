@@ -44,7 +44,7 @@ def test_one_run_prints_its_verdict_and_its_hash() -> None:
 
 
 @pytest.mark.extended
-def test_json_has_a_line_for_each_run_and_one_for_the_sum() -> None:
+def test_json_has_a_line_for_each_run_and_one_for_the_total() -> None:
     result = invoke("--seed", "5", "--runs", "3", "--jobs", "1", "--json", *QUICK)
     lines = [json.loads(line) for line in result.stdout.splitlines()]
     assert [line["seed"] for line in lines[:3]] == [5, 6, 7]
@@ -69,7 +69,7 @@ def test_a_failing_seed_is_shown_with_the_command_that_replays_it(monkeypatch: p
 
 
 @pytest.mark.sources
-def test_a_replay_command_gives_the_options_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_replay_command_reproduces_the_options(monkeypatch: pytest.MonkeyPatch) -> None:
     seen: list[tuple[int, SimOptions]] = []
 
     def fake_tell(seed: int, options: SimOptions, about: str, only: tuple[str, ...]) -> int:
@@ -90,7 +90,7 @@ def test_a_replay_command_gives_the_options_back(monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.extended
-def test_a_transcript_tells_what_happened_after_a_legend() -> None:
+def test_a_transcript_lists_the_events_after_a_legend() -> None:
     result = invoke("--seed", "3", "--trace", *QUICK)
     assert result.output.startswith(LEGEND)
     assert "n1  connected to n2" in result.output and "FAULT  heal" in result.output
@@ -98,7 +98,7 @@ def test_a_transcript_tells_what_happened_after_a_legend() -> None:
 
 
 @pytest.mark.slow
-def test_a_transcript_about_a_key_tells_of_nothing_else() -> None:
+def test_a_transcript_about_a_key_shows_only_that_key() -> None:
     result = invoke("--seed", "4", "--trace", "--about", "carts:key1", "--keys", "12", *BUSY)
     lines = [line for line in result.output.removeprefix(LEGEND).splitlines() if "FAULT" not in line]
     assert any("PUT carts:key1 " in line for line in lines) and any("Write #" in line for line in lines)
@@ -108,7 +108,7 @@ def test_a_transcript_about_a_key_tells_of_nothing_else() -> None:
 
 
 @pytest.mark.extended
-def test_a_transcript_of_some_subjects() -> None:
+def test_a_transcript_can_be_limited_to_some_subjects() -> None:
     faults = invoke("--seed", "3", "--trace", "--only", "faults", *QUICK).output.removeprefix(LEGEND)
     assert "FAULT  heal" in faults and "→" not in faults
     disk = invoke("--seed", "3", "--trace", "--only", "disk", *QUICK).output.removeprefix(LEGEND)
@@ -119,7 +119,7 @@ def test_a_transcript_of_some_subjects() -> None:
 
 @pytest.mark.sources
 @pytest.mark.extended
-def test_a_transcript_changes_nothing_and_marks_where_a_check_failed() -> None:
+def test_a_transcript_does_not_change_the_run_and_marks_where_a_check_failed() -> None:
     planted = ("--mutant", "acknowledge-one-replica-early")
     result = invoke("--seed", "3", "--trace", *planted, *QUICK)
     assert result.return_value == 1
@@ -133,7 +133,7 @@ def test_a_transcript_changes_nothing_and_marks_where_a_check_failed() -> None:
 
 @pytest.mark.sources
 @pytest.mark.slow
-def test_the_smallest_run_that_fails_is_told_with_its_command() -> None:
+def test_the_smallest_failing_run_is_shown_with_its_command() -> None:
     result = invoke("--seed", "3", "--shrink", "--jobs", "1", "--mutant", "acknowledge-one-replica-early", *QUICK)
     assert result.return_value == 1
     assert "1 clients, 1 + 0 keys" in result.output and LEGEND in result.output and f"{MARK} W: " in result.output
@@ -179,7 +179,7 @@ def test_two_runs_of_a_seed_that_differ_are_a_failure(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.slow
-def test_an_interrupt_ends_a_batch_with_the_summary_of_what_has_run(tmp_path: Path) -> None:
+def test_an_interrupt_ends_a_batch_with_a_summary_of_the_finished_runs(tmp_path: Path) -> None:
     report = tmp_path / "sim.json"
     command = [
         sys.executable,
@@ -228,6 +228,6 @@ def test_bad_input_is_a_usage_error_that_says_why(arguments: list[str], message:
 
 
 @pytest.mark.extended
-def test_faults_none_means_none() -> None:
+def test_faults_none_injects_no_faults() -> None:
     assert run(1, SimOptions(seconds=2, faults=())).faults == {"heal": 1}
     assert len(KINDS) == len(set(KINDS))

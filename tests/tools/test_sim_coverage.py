@@ -1,4 +1,4 @@
-"""What a batch has come through: states, those that were missed, and runs that show nothing."""
+"""The coverage of a batch: the states that it reached, those that it missed, and runs that prove nothing."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def summary_of(*outcomes: Outcome, options: SimOptions = OPTIONS) -> Summary:
         (None, None, None, ""),
     ],
 )
-def test_a_run_that_shows_nothing_is_told_with_its_reason(
+def test_a_run_that_proves_nothing_is_reported_with_its_reason(
     operations: dict[str, int] | None, faults: dict[str, int] | None, reached: dict[str, int] | None, reason: str
 ) -> None:
     outcome = outcome_of(7, operations, faults, reached)
@@ -67,12 +67,12 @@ def test_a_run_that_shows_nothing_is_told_with_its_reason(
     assert [(one.seed, reason in one.reason) for one in idle] == ([(7, True)] if reason else [])
 
 
-def test_without_faults_quiet_nodes_are_no_surprise() -> None:
+def test_idle_nodes_are_expected_without_faults() -> None:
     outcome = outcome_of(faults={"heal": 1}, reached={"forwards": 1})
     assert idle_reason(outcome, SimOptions(faults=())) == ""
 
 
-def test_only_what_happened_counts_as_injected() -> None:
+def test_only_faults_that_happened_count_as_injected() -> None:
     assert injected({"kill": 2, "kill withheld": 5, "heal": 1, "wipe": 1}) == 3
 
 
@@ -82,7 +82,7 @@ def test_a_state_is_reached_by_any_of_its_counters() -> None:
     }
 
 
-def test_a_long_batch_tells_which_states_it_missed() -> None:
+def test_a_long_batch_reports_which_states_it_missed() -> None:
     every = {counters[0]: 1 for state, counters in EXPECTED.items() if state != "a hint goes to the other replicas"}
     assert summary_of(*[outcome_of(reached=every)] * (LONG_BATCH_RUNS - 1)).unreached == []
     long = [outcome_of(reached=every)] * LONG_BATCH_RUNS
@@ -124,8 +124,8 @@ def test_lists_of_seeds_are_bounded() -> None:
 
 
 @pytest.mark.slow
-def test_what_is_expected_is_what_a_real_run_counts() -> None:
-    """Names of counters change; a state whose counter nobody counts would be reported missing for ever."""
+def test_the_expected_counters_exist_in_a_real_run() -> None:
+    """Names of counters change, and a state whose counter no longer exists would be reported as missing forever."""
     reached: set[str] = set()
     for seed in range(6):
         reached |= set(states_of(run(seed, SimOptions(seconds=30))))

@@ -70,7 +70,7 @@ def test_every_length_of_the_lost_tail_occurs() -> None:
     assert lengths == {0, 1, 2, 3}
 
 
-def test_reports_of_each_kind_of_end() -> None:
+def test_each_kind_of_shutdown_is_reported() -> None:
     lab = SimLab()
     engine = lab.open()
     assert engine.report == OpenReport(fresh=True, clean=True, may_have_lost_writes=False)
@@ -129,7 +129,7 @@ def test_a_dead_process_touches_no_disk() -> None:
         engine.get(Space.DATA, b"k")
 
 
-def test_a_flipped_bit_is_one_bit_and_goes_with_the_next_write() -> None:
+def test_a_bit_flip_changes_one_bit_and_is_erased_by_the_next_write() -> None:
     lab = SimLab()
     engine = lab.open()
     engine.write([(Space.DATA, b"k", b"\x00\x00\x00"), (Space.DATA, b"other", b"\x00")])
@@ -141,7 +141,7 @@ def test_a_flipped_bit_is_one_bit_and_goes_with_the_next_write() -> None:
     assert contents(lab.disk)[b"k"] == b"new"
 
 
-def test_what_was_written_back_survives_a_loss_of_power() -> None:
+def test_data_that_was_written_back_survives_a_power_loss() -> None:
     lab = SimLab()
     lab.open().write([(Space.DATA, b"k", b"v")])
     lab.disk.write_back()

@@ -105,7 +105,7 @@ class Pair:
 
 @given(STEPS)
 @pytest.mark.extended
-def test_it_fails_as_the_unreliable_engine_does(steps: list[tuple[object, ...]]) -> None:
+def test_the_simulated_disk_fails_like_the_unreliable_engine(steps: list[tuple[object, ...]]) -> None:
     pair = Pair()
     for step in steps:
         pair.both_do(step)
@@ -190,7 +190,7 @@ def test_no_store_is_opened_on_a_disk_that_fails() -> None:
     assert machine.up
 
 
-def test_the_check_sees_a_node_that_does_not_say_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_check_catches_a_node_that_does_not_report_its_failed_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Node, "on_disk_failed", lambda self, error: None)
     bench = Bench()
     machine = bench.cluster.machines[1]
@@ -202,7 +202,7 @@ def test_the_check_sees_a_node_that_does_not_say_so(monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.sources
 def test_the_check_sees_an_acknowledgement_after_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A commit queue that takes a failed sync for one that was done."""
+    """The planted bug is a commit queue that treats a failed sync as successful."""
     fail = CommitQueue._fail
 
     def lie(queue: CommitQueue, waiters: list[tuple[object, object]], error: StorageError) -> None:
@@ -218,7 +218,7 @@ def test_the_check_sees_an_acknowledgement_after_a_failure(monkeypatch: pytest.M
 
 
 @pytest.mark.slow
-def test_faults_of_disks_happen_are_noticed_and_end() -> None:
+def test_disk_faults_happen_are_noticed_and_end() -> None:
     options = SimOptions(nodes=5, seconds=20, faults=(DISK_FULL, DISK_ERROR, READ_ONLY))
     happened: dict[str, int] = {}
     fenced = 0

@@ -16,7 +16,7 @@ FREE_OF_STATE = ("partition", "one way", "isolate", "reset", "slow link", "slow 
 
 
 def faults_of(seed: int, options: SimOptions) -> tuple[Outcome, list[tuple[str, str, str]]]:
-    """(the outcome, (name, kind, what it did) of each line of a fault)"""
+    """Return the outcome, and the name, kind and effect of each fault."""
     lines: list[str] = []
     outcome = run(seed, options, lines.append)
     return outcome, [found.groups() for line in lines if (found := LINE.search(line))]  # type: ignore[misc]
@@ -27,7 +27,7 @@ def options_for(kinds: tuple[str, ...], skipped: tuple[str, ...] = (), seconds: 
 
 
 @pytest.mark.parametrize("seed", tiers([1, 2, 3], extended=1))
-def test_without_some_faults_the_others_are_the_same(seed: int) -> None:
+def test_leaving_out_some_faults_does_not_change_the_others(seed: int) -> None:
     outcome, lines = faults_of(seed, options_for(FREE_OF_STATE))
     assert len(outcome.occurred) >= 4, "there is something to leave out"
     assert outcome.occurred == [name for name, _, _ in lines]
@@ -39,8 +39,8 @@ def test_without_some_faults_the_others_are_the_same(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 4, 6])
-def test_what_depends_on_the_run_keeps_its_name_and_its_kind(seed: int) -> None:
-    """Whom a fault meets, and whether it is allowed, may follow from those before; when and what it is may not."""
+def test_faults_that_depend_on_the_run_keep_their_name_and_kind(seed: int) -> None:
+    """A fault's target, and whether it is allowed, may depend on earlier faults. Its time and kind may not."""
     kinds = tuple(kind for kind in KINDS if kind != MEMBERSHIP)
     outcome, lines = faults_of(seed, options_for(kinds))
     skipped = tuple(outcome.occurred[::2])
@@ -54,7 +54,7 @@ def test_what_depends_on_the_run_keeps_its_name_and_its_kind(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_the_operator_and_the_stories_of_days_can_be_left_out_too() -> None:
+def test_operator_actions_and_long_absences_can_be_left_out_too() -> None:
     for kind, letter in ((MEMBERSHIP, "m"), (DAYS, "d")):
         outcome, _ = faults_of(5, options_for((kind,), seconds=25))
         assert outcome.occurred and outcome.occurred[0].startswith(letter)
@@ -65,7 +65,7 @@ def test_the_operator_and_the_stories_of_days_can_be_left_out_too() -> None:
 
 @pytest.mark.extended
 def test_a_fault_that_is_withheld_has_not_occurred() -> None:
-    """A single node holds what nobody else holds: its disk is never taken."""
+    """A single node holds the only copy, so its disk is never wiped."""
     outcome = run(2, SimOptions(nodes=1, seconds=12, faults=("wipe",)))
     assert outcome.faults["wipe withheld"] >= 1 and outcome.occurred == []
 

@@ -23,7 +23,7 @@ def changed_to(value: Sibling, expiry_ms: int) -> Sibling:
     return replace(value, kind=value.kind + EXPIRY_CHANGED, expiry_ms=expiry_ms)
 
 
-def test_a_change_stands_as_long_as_its_value() -> None:
+def test_a_ttl_change_lasts_as_long_as_its_value() -> None:
     changed = record({A: 1}, changed_to(FIRST.siblings[0], 700))
     assert check_lifetimes(history(700, 1), KEY, changed) == []
     assert checks(check_lifetimes(history(700, 1), KEY, FIRST)) == ["life"]
@@ -31,20 +31,20 @@ def test_a_change_stands_as_long_as_its_value() -> None:
     assert check_lifetimes(history(700, 1), b"other", FIRST) == []
 
 
-def test_a_later_change_counts_and_of_two_at_once_the_longer_lifetime() -> None:
+def test_the_later_ttl_change_wins_and_of_two_concurrent_ones_the_longer_ttl() -> None:
     once = changed_to(FIRST.siblings[0], 700)
     for standing in (changed_to(once, 100), changed_to(FIRST.siblings[0], 900), changed_to(once, 0)):
         assert check_lifetimes(history(700, 1), KEY, record({A: 1}, standing)) == []
     assert checks(check_lifetimes(history(0, 1), KEY, record({A: 1}, once))) == ["life"]
 
 
-def test_after_a_legitimate_loss_nothing_is_asked() -> None:
+def test_nothing_is_checked_after_a_legitimate_loss() -> None:
     lossy = history(700, 1)
     lossy.losses_us.append(9)
     assert check_lifetimes(lossy, KEY, FIRST) == []
 
 
-def test_a_copy_with_another_lifetime_is_no_other_event() -> None:
+def test_a_copy_with_another_ttl_is_the_same_write() -> None:
     observer = observer_of(FIRST, record({A: 1}, changed_to(FIRST.siblings[0], 700)))
     assert observer.violations == []
     assert (KEY, (A, 1)) in observer.lifetimes_changed
@@ -55,7 +55,7 @@ def later(*counters: int) -> list[Record]:
     return [record({A: counter}, sibling(A, counter, b"one")) for counter in counters]
 
 
-def test_a_value_has_no_more_versions_than_were_asked_for() -> None:
+def test_a_value_has_no_more_ttl_versions_than_clients_requested() -> None:
     once = [write(b"one", acked={A: 1})]
     assert check_nothing_written_again(once, observer_of(FIRST, AGAIN)) == [], "a put may have a second round"
     assert check_nothing_written_again(once, observer_of(*later(1, 2, 3))) == [], "with numbers of its own"

@@ -22,7 +22,7 @@ def test_callbacks_of_equal_time_run_in_the_order_they_were_made_across_processe
     assert loop.now_us == 10_000
 
 
-def test_call_soon_runs_after_what_is_already_due() -> None:
+def test_call_soon_runs_after_callbacks_that_are_already_due() -> None:
     loop = VirtualLoop()
     process = Process(loop)
     ran: list[str] = []
@@ -50,7 +50,7 @@ def test_order_is_that_of_a_stable_sort(timers: list[tuple[int, bool]]) -> None:
     assert ran == sorted(left, key=lambda number: timers[number][0])
 
 
-def test_what_a_dead_process_had_scheduled_never_runs() -> None:
+def test_callbacks_of_a_dead_process_never_run() -> None:
     loop = VirtualLoop()
     process = Process(loop)
     ran: list[str] = []

@@ -120,7 +120,7 @@ def test_messages_of_one_turn_arrive_in_one_frame_and_in_order() -> None:
     assert lab.network.frames_delivered == 1
 
 
-def test_a_listener_knows_when_it_last_heard_the_other_by_its_own_clock() -> None:
+def test_a_listener_records_by_its_own_clock_when_it_last_heard_a_peer() -> None:
     lab = Lab()
     assert lab.transports[2].heard_ms(3) == -inf
     lab.send(1, 2, 0)
@@ -196,7 +196,7 @@ def test_a_lost_machine_is_noticed_after_silence() -> None:
     assert not lab.transports[1].connected(2)
 
 
-def test_a_short_blockade_delays_frames_and_says_so_by_their_age() -> None:
+def test_a_short_block_delays_frames_and_their_age_shows_it() -> None:
     lab = Lab()
     lab.send(1, 2, 0)
     lab.run(10)
@@ -211,7 +211,7 @@ def test_a_short_blockade_delays_frames_and_says_so_by_their_age() -> None:
     assert lab.linked() == (True, True)
 
 
-def test_a_long_one_way_blockade_ends_the_connection_for_both() -> None:
+def test_a_long_one_way_block_closes_the_connection_on_both_sides() -> None:
     lab = Lab()
     lab.network.block(1, 2)
     lab.send(1, 2, 1)
@@ -248,7 +248,7 @@ def test_a_reset_cuts_both_sides_and_they_dial_again() -> None:
 
 
 @pytest.mark.parametrize(("pause_ms", "links"), [(1_000, ["+2"]), (4_000, ["+2", "-2", "+2"])])
-def test_a_process_that_pauses_too_long_is_given_up(pause_ms: int, links: list[str]) -> None:
+def test_a_process_that_pauses_too_long_is_disconnected(pause_ms: int, links: list[str]) -> None:
     lab = Lab()
     until_us = lab.loop.now_us + pause_ms * 1000
     lab.processes[2].pause(until_us)
@@ -280,13 +280,13 @@ def test_every_connect_is_followed_by_one_disconnect_whatever_happens(seed: int)
 
 
 def with_members(lab: Lab, number: int, members: tuple[int, ...], removed: int = 0, lingers: bool = False) -> None:
-    """Have this node go by a ring of these members, from which `removed` was removed."""
+    """Make this node use a ring of these members, from which `removed` was removed."""
     departed = [Departed(removed, "")] if removed else []
     chosen = [member for member in lab.ring.members if member.number in members]
     lab.transports[number].set_members(chosen, departed, [removed] if lingers else [])
 
 
-def test_a_newcomer_that_only_one_side_knows_is_let_in() -> None:
+def test_a_new_member_that_only_one_side_knows_can_connect() -> None:
     lab = Lab(nodes=3)
     lab.die(3)
     lab.run(100)
@@ -296,7 +296,7 @@ def test_a_newcomer_that_only_one_side_knows_is_let_in() -> None:
     assert lab.transports[1].connected(3) and lab.transports[3].connected(1)
 
 
-def test_a_number_that_is_none_of_a_newcomer_is_not_let_in() -> None:
+def test_an_unknown_number_that_is_not_a_new_members_cannot_connect() -> None:
     lab = Lab(nodes=3)
     with_members(lab, 3, (1, 3))
     lab.run(2_000)
@@ -304,7 +304,7 @@ def test_a_number_that_is_none_of_a_newcomer_is_not_let_in() -> None:
     assert "removed" not in lab.listeners[2].links
 
 
-def test_who_was_removed_loses_its_connection_and_is_told_why() -> None:
+def test_a_removed_member_loses_its_connection_and_gets_the_reason() -> None:
     lab = Lab(nodes=3)
     with_members(lab, 1, (1, 3), removed=2)
     lab.run(2_000)
@@ -312,7 +312,7 @@ def test_who_was_removed_loses_its_connection_and_is_told_why() -> None:
     assert lab.listeners[2].links[-1] == "removed"
 
 
-def test_who_lingers_keeps_its_connection_and_may_have_another() -> None:
+def test_a_departing_member_keeps_its_connection_and_may_reconnect() -> None:
     lab = Lab(nodes=3)
     with_members(lab, 1, (1, 3), removed=2, lingers=True)
     lab.run(2_000)

@@ -123,7 +123,7 @@ def _history_of_a_faulty_store(rng: random.Random) -> list[Transaction]:
 
 
 @pytest.mark.extended
-def test_it_agrees_with_a_search_of_all_orders() -> None:
+def test_the_checker_agrees_with_a_search_of_all_orders() -> None:
     rng, verdicts = random.Random(1), []
     for _ in range(1_000):
         history = _history_of_a_faulty_store(rng)
@@ -142,5 +142,7 @@ def test_it_agrees_with_a_search_of_all_orders() -> None:
     ],
     ids=["one key", "afterwards", "two keys", "read by a transaction on two keys"],
 )
-def test_what_a_blackout_may_take(is_allowed: bool, history: list[Transaction]) -> None:
+def test_the_checker_allows_only_the_losses_that_a_blackout_may_cause(
+    is_allowed: bool, history: list[Transaction]
+) -> None:
     assert (not anomalies(after_blackout([*history, did(saw("x"), at=LAST)], 15))) == is_allowed

@@ -95,49 +95,49 @@ class TestReadYourWrites:
         write = put(b"one", 10, {A: 1}, w=w)
         return judge([write], [read(30, clock, r=r, session=session)], ONE, **options)  # type: ignore[arg-type]
 
-    def test_a_read_that_knows_the_own_write_is_good_and_counted(self) -> None:
+    def test_a_read_that_includes_its_sessions_write_passes_and_is_counted(self) -> None:
         findings = self.judge({A: 1})
         assert found(findings) == []
         assert findings.pairs["S-RYW"] == 1
 
-    def test_a_read_that_does_not_know_it_is_bad(self) -> None:
+    def test_a_read_that_misses_its_sessions_write_fails(self) -> None:
         assert found(self.judge({B: 4})) == ["S-RYW"]
 
-    def test_what_was_replaced_is_known_without_being_shown(self) -> None:
+    def test_a_replaced_write_counts_as_seen_without_being_returned(self) -> None:
         assert found(self.judge({A: 7})) == []
 
     @pytest.mark.parametrize("case", CASES_WITHOUT_A_QUORUM)
-    def test_nothing_is_asked_where_no_quorum_meets_or_of_another_session(self, case: dict[str, int]) -> None:
+    def test_nothing_is_required_without_overlapping_quorums_or_across_sessions(self, case: dict[str, int]) -> None:
         findings = self.judge({}, **case)
         assert found(findings) == []
         assert findings.pairs["S-RYW"] == 0
 
-    def test_r_1_meets_w_3(self) -> None:
+    def test_r_1_overlaps_w_3(self) -> None:
         assert found(self.judge({}, r=1, w=3)) == ["S-RYW"]
 
     def test_a_sloppy_write_promises_nothing(self) -> None:
         assert found(judge([put(b"one", 10, {A: 1}, strict=False)], [read(30, {})], ONE)) == []
 
-    def test_a_read_that_began_before_the_acknowledgement_need_not_know(self) -> None:
+    def test_a_read_that_began_before_the_acknowledgement_may_miss_the_write(self) -> None:
         assert found(judge([put(b"one", 10, {A: 1})], [read(15, {})], ONE)) == []
 
     @pytest.mark.parametrize("loss_us", [10, 12, 20, 30, 35])
-    def test_a_loss_since_the_write_began_excuses(self, loss_us: int) -> None:
+    def test_a_loss_since_the_write_began_excuses_a_miss(self, loss_us: int) -> None:
         assert found(self.judge({}, losses_us=[loss_us])) == []
         assert found(self.judge({}, key_losses_us={KEY: [loss_us]})) == []
 
-    def test_a_loss_before_or_of_another_key_or_of_what_was_not_acknowledged_excuses_nothing(self) -> None:
+    def test_an_earlier_unrelated_or_unacknowledged_loss_excuses_no_miss(self) -> None:
         assert found(self.judge({}, losses_us=[9])) == ["S-RYW"]
         assert found(self.judge({}, losses_us=[36])) == ["S-RYW"]
         assert found(self.judge({}, key_losses_us={b"other": [20]})) == ["S-RYW"]
         assert found(self.judge({}, unsynced_losses_us=[20])) == ["S-RYW"]
 
-    def test_an_acknowledgement_that_may_be_of_either_of_two_dots_asks_nothing(self) -> None:
+    def test_an_acknowledgement_that_fits_two_dots_requires_nothing(self) -> None:
         twice = record({A: 1, B: 1}, sibling(A, 1, b"one", operation=7), sibling(B, 1, b"one", operation=7))
         assert found(judge([put(b"one", 10, {A: 1, B: 1}, operation=7)], [read(30, {A: 1})], twice)) == []
         assert found(judge([put(b"one", 10, {A: 1, B: 1}, operation=7)], [read(30, {B: 1})], twice)) == []
 
-    def test_what_was_collected_need_not_be_known(self) -> None:
+    def test_a_collected_write_need_not_be_seen(self) -> None:
         assert found(self.judge({}, graves=collected(25, {A: 1}))) == []
         assert found(self.judge({}, graves=collected(36, {A: 1}))) == ["S-RYW"], "not yet"
         assert found(self.judge({}, graves=collected(25, {B: 1}))) == ["S-RYW"], "another event"
@@ -155,38 +155,38 @@ class TestMonotonicReads:
         reads = [read(20, first), read(40, later, r=r)]
         return found(judge([write], reads, ONE, **options))  # type: ignore[arg-type]
 
-    def test_a_read_of_all_replicas_knows_whatever_was_read_before(self) -> None:
+    def test_a_read_of_all_replicas_includes_everything_read_before(self) -> None:
         assert self.judge({A: 1}, {A: 1, B: 3}) == []
         assert self.judge({A: 1}, {B: 3}) == ["S-MR"]
 
-    def test_a_smaller_read_need_not_know_what_may_stand_on_one_replica(self) -> None:
+    def test_a_smaller_read_may_miss_a_write_that_is_on_only_one_replica(self) -> None:
         assert self.judge({A: 1}, {}, r=2) == []
 
-    def test_it_knows_what_was_acknowledged_by_a_quorum_that_it_meets(self) -> None:
+    def test_a_read_includes_writes_acknowledged_by_an_overlapping_quorum(self) -> None:
         assert self.judge({A: 1}, {}, r=2, acked=True) == ["S-MR"]
         assert self.judge({A: 1}, {}, r=1, acked=True) == []
         assert self.judge({B: 1}, {}, r=2, acked=True) == [], "the first read did not know it"
 
-    def test_what_was_acknowledged_is_found_behind_what_was_not(self) -> None:
+    def test_an_acknowledged_write_is_found_behind_an_unacknowledged_one(self) -> None:
         assert self.judge({A: 9}, {}, r=2, acked=True) == ["S-MR"]
 
     @pytest.mark.parametrize("loss_us", [20, 22, 30, 42])
-    def test_a_machine_that_lost_what_was_not_synced_excuses_what_was_not_acknowledged(self, loss_us: int) -> None:
+    def test_a_power_loss_excuses_missing_unacknowledged_writes(self, loss_us: int) -> None:
         assert self.judge({A: 1}, {}, unsynced_losses_us=[loss_us]) == []
         assert self.judge({A: 1}, {}, unsynced_losses_us=[loss_us], acked=True) == ["S-MR"]
 
-    def test_what_was_not_acknowledged_yet_or_under_way_during_a_loss_is_not_sure(self) -> None:
+    def test_writes_that_were_unacknowledged_or_in_flight_during_a_loss_are_not_required(self) -> None:
         late = put(b"one", 38, {A: 1}, session=2)
         assert found(judge([late], [read(20, {A: 1}), read(40, {})], ONE)) == []
         assert self.judge({A: 1}, {}, r=2, acked=True, losses_us=[9]) == ["S-MR"]
         assert self.judge({A: 1}, {}, r=2, acked=True, losses_us=[12]) == []
 
-    def test_an_older_acknowledged_event_is_sure_where_the_last_is_not(self) -> None:
+    def test_an_older_acknowledged_write_is_required_even_if_the_last_one_is_not(self) -> None:
         second = record({A: 2}, sibling(A, 2, b"two"))
         writes = [put(b"one", 10, {A: 1}, session=2), put(b"two", 38, {A: 2}, session=2)]
         assert found(judge(writes, [read(20, {A: 2}), read(40, {})], ONE, second)) == ["S-MR"]
 
-    def test_what_was_collected_need_not_be_known(self) -> None:
+    def test_a_collected_write_need_not_be_seen(self) -> None:
         assert self.judge({A: 1}, {}, graves=collected(30, {A: 1})) == []
         assert self.judge({A: 1}, {}, graves=collected(50, {A: 1})) == ["S-MR"]
 
@@ -216,19 +216,21 @@ class TestCausality:
         return [put(b"one", 10, {A: 1}, w=1), put(b"two", 20, None, context={A: 1}, source=source)]
 
     @pytest.mark.parametrize(("source", "guarantee"), CASES)
-    def test_whoever_knows_a_write_knows_its_context(self, source: Source, guarantee: str) -> None:
+    def test_a_record_that_includes_a_write_includes_its_context(self, source: Source, guarantee: str) -> None:
         good = judge(self.writes(source), [read(40, {A: 1, B: 1}, (B, 1, b"two"))], ONE, TWO)
         assert found(good) == []
         assert good.pairs[guarantee] == 1
         assert found(judge(self.writes(source), [read(40, {B: 1}, (B, 1, b"two"))], ONE, TWO)) == [guarantee]
 
     @pytest.mark.parametrize(("source", "guarantee"), CASES)
-    def test_whoever_knows_a_write_shows_nothing_that_it_replaced(self, source: Source, guarantee: str) -> None:
+    def test_a_record_that_includes_a_write_shows_nothing_that_it_replaced(
+        self, source: Source, guarantee: str
+    ) -> None:
         both = ((A, 1, b"one"), (B, 1, b"two"))
         assert found(judge(self.writes(source), [read(40, {A: 1, B: 1}, *both)], ONE, TWO)) == [guarantee]
 
     @pytest.mark.parametrize(("source", "guarantee"), CASES)
-    def test_final_records_and_acknowledgements_are_judged_too(self, source: Source, guarantee: str) -> None:
+    def test_final_records_and_acknowledgements_are_checked_too(self, source: Source, guarantee: str) -> None:
         torn = record({B: 1}, sibling(B, 1, b"two"))
         assert found(judge(self.writes(source), [], ONE, TWO, finals={KEY: torn})) == [guarantee]
         both = record({A: 1, B: 1}, sibling(A, 1, b"one"), sibling(B, 1, b"two"))
@@ -248,21 +250,21 @@ class TestCausality:
         both = ((A, 1, b"one"), (A, 2, b"two"))
         assert found(judge(writes, [read(40, {A: 2}, *both)], ONE, second)) == ["S-MW"]
 
-    def test_the_past_of_an_actors_earlier_events_is_demanded_too(self) -> None:
+    def test_the_causal_past_of_an_actors_earlier_writes_is_required_too(self) -> None:
         stored = (ONE, TWO, record({A: 1, B: 2}, sibling(B, 2, b"three")))
         writes = [*self.writes("put"), put(b"three", 30)]
         assert found(judge(writes, [read(40, {B: 2}, (B, 2, b"three"))], *stored)) == ["S-MW"]
         assert found(judge(writes, [read(40, {A: 1, B: 2}, (B, 2, b"three"))], *stored)) == []
 
-    def test_no_loss_excuses_a_torn_past(self) -> None:
+    def test_no_loss_excuses_an_incomplete_causal_past(self) -> None:
         assert found(judge(self.writes("put"), [read(40, {B: 1})], ONE, TWO, losses_us=[30])) == ["S-MW"]
 
-    def test_who_does_not_know_the_write_need_not_know_its_past(self) -> None:
+    def test_a_record_without_the_write_need_not_include_its_causal_past(self) -> None:
         findings = judge(self.writes("put"), [read(40, {A: 1}, (A, 1, b"one")), read(50, {})], ONE, TWO)
         assert found(findings) == []
         assert findings.pairs["S-MW"] == 0
 
-    def test_a_write_without_a_context_has_no_past(self) -> None:
+    def test_a_write_without_a_context_has_no_causal_past(self) -> None:
         assert found(judge([put(b"two", 20)], [read(40, {B: 1})], TWO)) == []
 
 
@@ -306,8 +308,8 @@ def told(violation: Violation) -> tuple[str, int]:
 
 
 @pytest.mark.parametrize("seed", range(250))
-def test_the_findings_are_those_of_the_definition(seed: int) -> None:
-    """Histories at random: most are bad, in all ways."""
+def test_the_findings_match_the_definition(seed: int) -> None:
+    """Random histories, most of which violate the guarantees in some way."""
     rng = random.Random(seed)
     counters = {A: 0, B: 0}
     writes, reads, stored = [], [], []

@@ -1,4 +1,4 @@
-"""Making a failing run smaller: what is left fails, is as small as can be, and depends on nothing but the run."""
+"""Shrinking a failing run: the result still fails, is as small as possible, and is deterministic."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ OTHER = Violation("C", "replicas differ")
 
 
 class World:
-    """A made-up simulator: fault i strikes at second i, and the bug needs some of them, and time to show."""
+    """A fake simulator: fault i strikes at second i, and the bug needs some of the faults, and time to show."""
 
     def __init__(self, faults: int, needed: Iterable[int], begins_s: float = 0.0, clients: int = 1) -> None:
         self.faults = faults
@@ -51,7 +51,9 @@ class World:
     st.integers(1, 3),
 )
 @pytest.mark.extended
-def test_only_what_the_bug_needs_is_left(world: tuple[int, set[int]], begins_s: float, clients: int) -> None:
+def test_only_the_faults_that_the_bug_needs_are_left(
+    world: tuple[int, set[int]], begins_s: float, clients: int
+) -> None:
     faults, needed = world
     made = World(faults, needed, begins_s, clients)
     shrunk = made.shrinker(SimOptions(seconds=60)).shrink()
@@ -64,14 +66,14 @@ def test_only_what_the_bug_needs_is_left(world: tuple[int, set[int]], begins_s: 
     assert options.seconds <= max(SECONDS_MIN, made.begins_s) + max(1.0, 0.1 * made.begins_s)
 
 
-def test_a_bound_on_runs_ends_the_search_with_something_that_fails() -> None:
+def test_a_limit_on_runs_ends_the_search_with_a_failing_run() -> None:
     world = World(40, {3, 17, 30})
     shrunk = world.shrinker(SimOptions(seconds=60), runs_max=7).shrink()
     assert not shrunk.complete and shrunk.runs == 7
     assert world.run(shrunk.options).violations == [BUG]
 
 
-def test_how_many_run_ahead_changes_nothing() -> None:
+def test_the_number_of_parallel_runs_does_not_change_the_result() -> None:
     def eager(candidates: Iterable[SimOptions]) -> Iterator[Outcome]:
         yield from [world.run(candidate) for candidate in candidates]
 

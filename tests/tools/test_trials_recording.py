@@ -21,7 +21,7 @@ class Killed(BaseException):
 
 
 class NoScheduler:
-    """For engines that nobody asks to sync."""
+    """A scheduler for engines that are never asked to sync."""
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         raise AssertionError("nothing is synced here")
@@ -54,9 +54,7 @@ def put(key: bytes, value: bytes | None = b"value") -> WriteOperation:
     return (Space.DATA, key, value)
 
 
-def test_what_is_written_is_recorded_in_order_and_before_the_engine_has_it(
-    tmp_path: Path, engine: FragileEngine
-) -> None:
+def test_writes_are_recorded_in_order_and_before_the_engine_gets_them(tmp_path: Path, engine: FragileEngine) -> None:
     recording = RecordingEngine(engine, tmp_path, NAME)
     recording.write([put(b"a"), (Space.META, b"ring", b"x")])
     recording.write([(Space.META, b"ring", b"y")])
@@ -91,7 +89,7 @@ def test_the_next_incarnation_says_whether_the_last_batch_was_stored(
     assert read_incarnation(tmp_path, NAME, 2).verdict == (1, stored)
 
 
-def test_a_incarnation_without_changes_is_passed_over(tmp_path: Path, engine: FragileEngine) -> None:
+def test_an_incarnation_without_changes_is_skipped(tmp_path: Path, engine: FragileEngine) -> None:
     RecordingEngine(engine, tmp_path, NAME).write([put(b"a")])
     RecordingEngine(engine, tmp_path, NAME)
     RecordingEngine(engine, tmp_path, NAME)
@@ -99,7 +97,7 @@ def test_a_incarnation_without_changes_is_passed_over(tmp_path: Path, engine: Fr
     assert read_incarnation(tmp_path, NAME, 3).verdict == (1, True)
 
 
-def test_a_batch_that_vanished_is_told(tmp_path: Path, engine: FragileEngine) -> None:
+def test_a_batch_that_vanished_is_reported(tmp_path: Path, engine: FragileEngine) -> None:
     RecordingEngine(engine, tmp_path, NAME).write([put(b"a")])
     engine.write([put(b"a", b"something else")])
     RecordingEngine(engine, tmp_path, NAME)

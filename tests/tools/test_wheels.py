@@ -38,7 +38,7 @@ class Checkout:
         )  # fmt: skip
 
     def wheel(self, **environment: str) -> tuple[Path, str]:
-        """The wheel that is built, and what is said about it."""
+        """Build a wheel, and return it with the build's output."""
         built = self.run(BUILD, **environment)
         assert built.returncode == 0, built.stderr
         (wheel,) = (self.path / "dist").iterdir()
@@ -101,7 +101,7 @@ def test_required_modules_that_cannot_be_compiled_are_an_error(checkout: Checkou
     assert required.returncode != 0 and "could not be compiled" in required.stderr
 
 
-def test_an_error_in_the_sources_does_not_pass_for_a_missing_compiler(checkout: Checkout) -> None:
+def test_an_error_in_the_sources_is_not_mistaken_for_a_missing_compiler(checkout: Checkout) -> None:
     (checkout.package.path / "one.py").write_text("def")
     assert checkout.run(BUILD, QUORATE_COMPILE="1").returncode != 0
     wheel, said = checkout.wheel()

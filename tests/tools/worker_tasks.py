@@ -1,4 +1,4 @@
-"""What the tests of `sim/workers.py` have done: in a module of its own, which new processes load quickly."""
+"""The tasks for the tests of `sim/workers.py`. They have their own module, which new processes load quickly."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import threading
 
 
 def work(task: int) -> tuple[int, int, int]:
-    """(the task, the process, how it hashes a string). 13 dies, 99 never ends, 7 is a bug."""
+    """Return the task, the process and its hash of a string. Task 13 dies, 99 never ends, and 7 raises an error."""
     if task == 13:
         os._exit(3)
     if task == 7:

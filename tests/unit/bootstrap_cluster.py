@@ -29,12 +29,12 @@ def come_back_empty(cluster: SmallCluster, number: int) -> None:
 
 
 def noted(cluster: SmallCluster, number: int) -> bool:
-    """Does the disk say that the node is being filled?"""
+    """Return whether the disk records that the node is being filled."""
     return (Space.META, BOOTSTRAP_KEY) in cluster.engines[number].data
 
 
 def until_filled(cluster: SmallCluster, number: int, limit_ms: float = 20_000) -> float:
-    """Milliseconds that it took."""
+    """Wait until the node is filled, and return the milliseconds that it took."""
     begin_ms = cluster.world.now_ms
     while not filled(cluster, number):
         cluster.world.run(10)
@@ -43,7 +43,7 @@ def until_filled(cluster: SmallCluster, number: int, limit_ms: float = 20_000) -
 
 
 def trees_equal(cluster: SmallCluster) -> bool:
-    """Have all replicas of every partition the same root, for every n?"""
+    """Return whether all replicas of every partition have the same root, for every n."""
     nodes = cluster.nodes.values()
     for n in cluster.nodes[1].trees.schemes():
         for partition in range(cluster.ring.partitions):

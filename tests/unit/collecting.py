@@ -13,7 +13,7 @@ GRACE_HOURS = OPTIONS.grace_ms / 3_600_000
 
 
 def sweep(cluster: SmallCluster, *numbers: int) -> None:
-    """Let these nodes, or all that run, look through everything once; what they prove is not collected yet."""
+    """Let these nodes, or all running ones, sweep once. The tombstones that they confirm are not collected yet."""
     ended: list[None] = []
     swept = [number for number in numbers or cluster.nodes if cluster.ports[number].alive]
     for number in swept:
@@ -28,7 +28,7 @@ def collect(cluster: SmallCluster, *numbers: int) -> None:
 
 
 def deleted(cluster: SmallCluster, key: bytes = b"k") -> list[int]:
-    """Put and delete a key; its replicas, the one that collects first."""
+    """Put and delete a key. Returns its replicas, with the collecting one first."""
     assert isinstance(cluster.put(1, key, b"v"), PutResult)
     read = cluster.get(1, key, r=3)
     assert isinstance(read, GetResult)
@@ -42,7 +42,7 @@ def gone(cluster: SmallCluster, key: bytes = b"k") -> bool:
 
 
 def lose_hints(cluster: SmallCluster, number: int) -> None:
-    """Nothing that this node keeps for others is left."""
+    """Delete all hints that this node holds."""
     hints = cluster.nodes[number].storage.hints
     for home in list(hints.by_replica):
         for stored_key, stored in hints.page(home, b"", 1_000_000):

@@ -1,4 +1,4 @@
-"""Small clusters whose replicas were driven apart, and what exchanges between them did."""
+"""Small clusters whose replicas have diverged, and helpers that run exchanges between them."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def plant(cluster: SmallCluster, number: int, key: bytes, record: Record, bucket
 
 
 def damage(cluster: SmallCluster, number: int, key: bytes) -> None:
-    """Flip the last bit of what node `number` stores under `key`, behind its back."""
+    """Flip the last bit that node `number` stores under `key`, without its knowledge."""
     cluster.nodes[number].storage.commits.flush()
     data = cluster.engines[number].data
     place = (Space.DATA, stored_key(cluster, key))
@@ -56,7 +56,7 @@ def exchange(cluster: SmallCluster, node: int, peer: int, bucket: bytes = b"") -
 
 
 class Started:
-    """An exchange under way."""
+    """An exchange in progress."""
 
     def __init__(self, cluster: SmallCluster, node: int, peer: int, bucket: bytes) -> None:
         self.cluster = cluster

@@ -55,7 +55,7 @@ class GossipCluster:
                 self.converse(number, *begun)
 
     def converse(self, sender: int, receiver: int, message: GossipMessage) -> int:
-        """Deliver `message` and what is answered; gives the number of messages sent."""
+        """Deliver `message` and all replies to it. Returns the number of messages sent."""
         sent = 0
         answer: GossipMessage | None = message
         while answer is not None:
@@ -74,7 +74,7 @@ class GossipCluster:
         return sent
 
     def rounds_until(self, reached: Callable[[Gossip], bool], limit: int = 60) -> int:
-        """Rounds until it is so at every node."""
+        """Return the number of rounds until the condition holds at every node."""
         for rounds in range(limit):
             if all(map(reached, self.nodes.values())):
                 return rounds
@@ -82,7 +82,7 @@ class GossipCluster:
         raise AssertionError(f"not everywhere after {limit} rounds")
 
     def agree(self) -> bool:
-        """Does every node know the present state of every member?"""
+        """Return whether every node knows the current state of every member."""
         present = {number: gossip.own for number, gossip in self.nodes.items()}
         return all(
             gossip.table.states() == {number: present[number] for number in sorted(self.rings[gossip.ring])}

@@ -81,7 +81,7 @@ def _headers(given: dict[str, str]) -> dict[str, str]:
 
 
 def run(story: Callable[[Session], Awaitable[None]], **options: Any) -> None:
-    """Run `story` with a server that has `options`."""
+    """Run `story` against a server that has `options`."""
 
     async def main() -> None:
         clock, scheduler = FakeClock(), FakeScheduler()

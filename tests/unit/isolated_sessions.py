@@ -1,4 +1,4 @@
-"""Redis clients of a small cluster whose buckets are without conflicts, but for `plain`."""
+"""Redis clients of a small cluster whose buckets have `conflicts=none`, except for `plain`."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ class Client:
         self.connection.connection_made(self.transport)
 
     def send(self, *commands: tuple[Any, ...]) -> None:
-        """All in one piece."""
+        """Send all commands in one write."""
         self.connection.data_received(b"".join([command(*one) for one in commands]))
 
     def replies(self, run_ms: int = 100) -> list[Any]:
-        """What has come `run_ms` later; errors as texts."""
+        """Return the replies that have arrived after `run_ms`, with errors as text."""
         self._cluster.world.run(run_ms)
         body = b"".join(self.transport.written)
         self.transport.written.clear()

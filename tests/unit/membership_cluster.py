@@ -47,7 +47,7 @@ class MembershipCluster(SmallCluster):
     # --- candidates ---
 
     def wait_to_join(self, index: int, **changes: Any) -> Member:
-        """A node with the name, id and host of the member `index`, as far as not changed, asks to be let in."""
+        """Let a node ask to join, by default with the name, id and host of the member `index`."""
         found = msgspec.structs.replace(member(index), number=0, **changes)
         self.waiting[found.id] = found
         self._ask(found.id)
@@ -104,7 +104,7 @@ class MembershipCluster(SmallCluster):
     # --- waiting ---
 
     def until_stage(self, stage: Stage | None, step_ms: float = 1) -> None:
-        """Until somebody goes by a ring in this stage; None: steady."""
+        """Wait until some node uses a ring in this stage. None means a steady ring."""
         self.run_until(
             lambda: any(self.stage(number) == stage for number in self.running()), f"{stage}", 60_000, step_ms
         )
@@ -129,7 +129,7 @@ class MembershipCluster(SmallCluster):
         return max((self.nodes[number].ring() for number in self.running()), key=lambda ring: ring.version)
 
     def check_agreement(self) -> None:
-        """All that run go by one steady ring, durably, and know it of each other."""
+        """Check that all running nodes use one steady, durable ring, and know that of each other."""
         self.until_steady()
         self.world.run(15_000)
         running = self.running()
@@ -149,7 +149,7 @@ class MembershipCluster(SmallCluster):
                 assert self.values(number, key, r=2) == [value_of(key)], (number, key)
 
     def check_places(self) -> None:
-        """Every member holds what the ring says, and nothing else; its trees say so too."""
+        """Check that each member's records and trees hold exactly the partitions that the ring gives it."""
         self.world.run(10_000)
         held = {number: self.held(number) for number in self.running()}
         for number in self.running():

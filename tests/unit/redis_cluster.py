@@ -178,7 +178,7 @@ def reply_of(cluster: TaggedCluster, client: Session) -> Any:
 
 
 def drop(cluster: TaggedCluster, is_dropped: Callable[[int, int, Any], object]) -> Callable[[], None]:
-    """Returns the end of the fault."""
+    """Start the fault, and return a function that ends it."""
     transmit = cluster.transmit
     cluster.transmit = lambda *sent: None if is_dropped(*sent) else transmit(*sent)
     return partial(setattr, cluster, "transmit", transmit)

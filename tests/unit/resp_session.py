@@ -16,7 +16,7 @@ PAUSES_MAX = 20
 
 
 class FakeTransport(asyncio.Transport):
-    """What the connection did to its socket."""
+    """Records what the connection does to its socket."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -92,7 +92,7 @@ class Session:
         self.scheduler.run()
 
     def raw(self, *arguments: bytes | str | int) -> bytes:
-        """Send a command; the bytes of what comes back."""
+        """Send a command, and return the raw bytes of the reply."""
         self.transport.written.clear()
         self.receive(command(*arguments))
         return b"".join(self.transport.written)

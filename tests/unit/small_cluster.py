@@ -1,4 +1,4 @@
-"""A few nodes in one thread, with a scheduler and a network that tests turn by hand: scenarios read as transcripts."""
+"""A few nodes in one thread, whose scheduler and network the test drives step by step."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ class Wire:
             self._cluster.world.at(0, lambda: self._cluster.follow(self._number))
 
     def admits(self, member: int) -> bool:
-        """Is a new connection with this member let in, or made? One that is newer than all that are known is."""
+        """Return whether a connection with this member is allowed. A member that is newer than all known ones is."""
         members = self.members or []
         if member in members or member in self.lingering:
             return True
@@ -207,7 +207,7 @@ class SmallCluster:
         self.engines[number] = DictEngine(self.ports[number])
 
     def set_back(self, number: int, snapshot: dict[Any, bytes], machine_restarts: bool) -> None:
-        """Give a node that is down the data that it had before. If its machine restarts, it forgets the store."""
+        """Restore a stopped node's earlier data. If its machine restarts, the machine forgets the store."""
         engine = self.engines[number]
         if machine_restarts:
             engine.data.clear()
@@ -250,7 +250,7 @@ class SmallCluster:
         self.world.run(5)
 
     def connect(self, one: int, other: int) -> None:
-        """Connect two nodes, unless something is in the way; one that was removed is told so."""
+        """Connect two nodes if nothing prevents it. A removed node is informed of its removal."""
         if (one, other) in self.cut_links or not (self.ports[one].alive and self.ports[other].alive):
             return
         for host, guest in ((one, other), (other, one)):
@@ -271,7 +271,7 @@ class SmallCluster:
         self.nodes[other].on_connected(one)
 
     def _refused(self, one: int, other: int) -> bool:
-        """Does one of two nodes refuse the other, for what that remembers of others' stores?"""
+        """Return whether either node refuses the other, because of what it remembers of the other's store."""
         pairs = ((one, other), (other, one))
         said = [(host, guest, self.nodes[guest].incarnation, self.nodes[guest].greet(host)) for host, guest in pairs]
         judged = [
@@ -285,7 +285,7 @@ class SmallCluster:
                 self.nodes[host].on_disconnected(guest)
 
     def follow(self, number: int) -> None:
-        """The transport of `number` was told of other members: it ends connections, and makes those that lack."""
+        """Apply a change of members to the transport of `number`: close old connections, and open missing ones."""
         if not self.ports[number].alive:
             return
         wire = self.wires[number]
@@ -298,7 +298,7 @@ class SmallCluster:
                 self.connect(number, other)
 
     def introduced(self, number: int) -> bool:
-        """Has this node been introduced to most of those that it is connected with?"""
+        """Return whether this node has been introduced to most of its connected peers."""
         linked = [other for other in self.nodes[number].view.other_numbers if self.linked(number, other)]
         return 2 * sum(self.nodes[number].connected(other) for other in linked) >= len(linked)
 
@@ -324,7 +324,7 @@ class SmallCluster:
         self.world.at(max(way_ms, self.delay_ms.get(sender, 1), self.delay_ms.get(target, 1)), deliver)
 
     def one_way_ms(self, sender: int, target: int) -> float:
-        """How long a message takes between two members that are well."""
+        """Return how long a message takes between two healthy members."""
         here, there = self.places.get(sender, ""), self.places.get(target, "")
         return 1 if here == there else ONE_WAY_MS[f"{here}-{there}" if here < there else f"{there}-{here}"]
 
@@ -364,7 +364,7 @@ class SmallCluster:
         return next(iter(self.nodes.values())).view.bucket(b"b")
 
     def hints(self) -> dict[int, dict[int, int]]:
-        """Holder → home → how many hints."""
+        """Return the number of hints, by holder and then by replica."""
         found = {}
         for number, node in self.nodes.items():
             by_replica = node.storage.hints.by_replica
@@ -395,7 +395,7 @@ class SmallCluster:
         return self._call(start)
 
     def _call(self, start: Callable[[Callable[[Any], None]], None]) -> Any:
-        """Run virtual time until the reply is there; it comes once."""
+        """Run virtual time until the reply arrives, which must happen exactly once."""
         replies: list[Any] = []
         start(replies.append)
         for _ in range(2_000):
@@ -435,7 +435,7 @@ def _first_ring(members: tuple[Member, ...], partitions: int) -> StagedRing:
 
 
 def founding(ring: StagedRing, defaults: BucketProperties | None, level: int = FEATURE_LEVEL_MAX) -> RingValue:
-    """The first metadata of a cluster, whose buckets have `defaults` or what follows from its size."""
+    """Return the first metadata of a cluster, with `defaults` or those that follow from its size."""
     table = table_with(defaults) if defaults is not None else BucketTable(copies_for(hosts_of(ring.members)))
     return to_value(ClusterMetadata(ring, table, secrets=[SECRET]).at_level(level), 0)
 

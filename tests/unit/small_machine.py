@@ -145,7 +145,7 @@ class DictEngine:
 
     @data.setter
     def data(self, disk: Mapping[Place, bytes]) -> None:
-        """Another disk is put in, or this one is set back: the machine, which was up all the time, notices."""
+        """Replace or restore the disk. The machine keeps running, and notices the change."""
         self._data = Contents(MemoryEngine(self._ports))
         self.data.update(disk)
         self._witness = Witness.DISAGREES

@@ -1,4 +1,4 @@
-"""Reads the project's own source for the tests that hold it to its laws."""
+"""Reads the project's source for the tests that enforce its rules."""
 
 from __future__ import annotations
 

@@ -59,7 +59,7 @@ def index(name: str, *keys: str, projection: str = "ALL") -> Document:
 
 
 def definition(kinds: dict[str, str] | None = None, **more: Any) -> Document:
-    """Of a table whose keys are `pk`, and `sk` if `kinds` has it."""
+    """Return the definition of a table whose keys are `pk`, and `sk` if `kinds` has it."""
     kinds = kinds or {"pk": "S"}
     return {
         "TableName": TABLE,
@@ -118,7 +118,7 @@ class TableCluster(MembershipCluster):
         return [one for page in self.pages(operation, **request) for one in page["Items"]]
 
     def records(self, arn: str, node: int = 1, kind: str = "TRIM_HORIZON", **start: Any) -> list[Document]:
-        """Of all shards of a stream, shard by shard."""
+        """Return the records of all shards of a stream, shard by shard."""
         found = []
         for shard in self.ask("DescribeStream", node, StreamArn=arn)["StreamDescription"]["Shards"]:
             place = {"StreamArn": arn, "ShardId": shard["ShardId"], "ShardIteratorType": kind, **start}

@@ -41,7 +41,7 @@ def left_in_doubt(cluster: TaggedCluster, take: str) -> Session:
 
 
 def begin_fault(cluster: TaggedCluster, rng: random.Random, node: int, idle: list[int]) -> Callable[[], object]:
-    """Returns its end. Only `idle` nodes die, because they have no clients."""
+    """Start a fault, and return a function that ends it. Only `idle` nodes die, because they have no clients."""
     other = rng.choice(sorted(set(cluster.nodes) - {node}))
     match rng.choice(["mute", "slow", "cut", "part", "region", "kill"]):
         case "mute":
@@ -90,13 +90,13 @@ def work_through_faults(cluster: TaggedCluster, seed: int, take: str) -> list[An
 
 
 def taken_in(reply: Any) -> list[bytes]:
-    """As the manual describes it."""
+    """Return the data in an error, parsed as the manual describes."""
     _, found, taken = str(reply).rpartition("; taken=")
     return [unquote_to_bytes(one) for one in taken.split(",")] if found and str(reply).startswith("UNKNOWN") else []
 
 
 def faults_of(cluster: TaggedCluster, origin: int) -> dict[str, tuple[Callable[[], object], Callable[[], object]]]:
-    """How each begins and ends. None stops the client's node."""
+    """Return the start and end of each fault. No fault stops the client's node."""
     first, others = cluster.first, set(cluster.nodes) - {origin, cluster.first}
     faults = {"replicas stall": (lambda: cluster.muted.update(others), cluster.muted.clear)}
     if origin != first:

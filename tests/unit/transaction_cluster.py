@@ -47,7 +47,7 @@ class Client:
         return not self._connection.pending and bool(self._transport.written)
 
     def reply(self) -> Any:
-        """To the last command that was sent."""
+        """Return the reply to the last command that was sent."""
         return self.replies()[-1]
 
     def replies(self) -> list[Any]:
@@ -91,7 +91,7 @@ class TransactionCluster(MembershipCluster):
         super().run_until(condition, limit_ms=most_ms, step_ms=1)
 
     def stop_before(self, node: int, action: int) -> list[Callable[[], None]]:
-        """The node keeps its steps with this action to itself. Calling what the list collects sends them late."""
+        """Hold back the node's steps with this action. The list collects functions that send them late."""
         self.use_intents(node)
         put, kept = self.nodes[node].put, list[Callable[[], None]]()
 

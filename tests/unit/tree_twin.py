@@ -1,4 +1,4 @@
-"""The brute-force twin of a node's hash trees: what they must say of the records that its engine holds."""
+"""A brute-force model of a node's hash trees, computed from the records that its engine holds."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def digests_in(engine: Engine) -> dict[bytes, int]:
 
 
 def differing(node: Node, digests: Mapping[bytes, int]) -> list[tuple[int, int]]:
-    """(partition, n) of the trees of `node` that are ready and are not what `digests` make."""
+    """Return the (partition, n) of each ready tree of `node` that does not match `digests`."""
     shared = node
     trees = shared.storage.trees
     expected = {

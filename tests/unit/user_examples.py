@@ -24,7 +24,7 @@ def as_argument(found: PasswordHash) -> str:
 
 
 def user(*, read: tuple[str, ...] = (), write: tuple[str, ...] = (), admin: bool = False) -> User:
-    """One with the password `PASSWORD`."""
+    """Return a user with the password `PASSWORD`."""
     return User([*read], [*write], admin, [hashed()])
 
 

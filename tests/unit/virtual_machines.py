@@ -12,7 +12,7 @@ from tests.unit.small_machine import DictEngine, Ports
 
 
 class Snapshot:
-    """Of one member's machine, at the moment when this is made; the machine runs on."""
+    """A snapshot of one member's machine. The machine keeps running."""
 
     def __init__(self, cluster: SmallCluster, number: int) -> None:
         self._cluster = cluster
@@ -31,8 +31,8 @@ class Snapshot:
         cluster.join(number)
 
     def restore(self, unnoticed: int = 0) -> None:
-        """Set the machine back. Its process does not know; its connections are gone. `unnoticed`: a peer of which the
-        process does not know even that yet."""
+        """Restore the machine, without its process knowing, and close its connections. The process does not even notice
+        the closed connection to the peer `unnoticed`."""
         cluster, number, ports = self._cluster, self._number, self._ports
         cluster.kill(number)
         ports.frozen_ms += cluster.world.now_ms - self._taken_ms

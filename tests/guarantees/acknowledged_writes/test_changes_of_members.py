@@ -38,7 +38,7 @@ W = 2
 
 
 def values_at(cluster: HoldingCluster, number: int) -> dict[bytes, list[bytes]]:
-    """Key → the values that the member's own store has of it."""
+    """Return the values that the member's own store holds for each key."""
     cluster.nodes[number].storage.commits.flush()
     found = {}
     for (space, place), stored in cluster.engines[number].data.items():
@@ -49,7 +49,7 @@ def values_at(cluster: HoldingCluster, number: int) -> dict[bytes, list[bytes]]:
 
 
 def copies(cluster: HoldingCluster, key: bytes) -> int:
-    """How many replicas that the key has after the plan hold the new value."""
+    """Count the key's replicas after the plan that hold the new value."""
     view = cluster.nodes[1].view
     assert view.ring.transition is None
     replicas = cluster.nodes[1].coordinator.place(view.bucket(b"b"), b"b", key)[1].read_replicas
@@ -88,7 +88,7 @@ class Puts:
         (READ_NEW, AFTER),
     ],
 )
-def test_writes_that_are_late_by_some_stages_are_on_a_quorum_of_the_new_replicas(
+def test_writes_delayed_by_several_stages_reach_a_quorum_of_the_new_replicas(
     begun: str, arriving: str, turn: int
 ) -> None:
     cluster = HoldingCluster(5)
@@ -127,14 +127,14 @@ def test_writes_that_are_late_by_some_stages_are_on_a_quorum_of_the_new_replicas
 @pytest.mark.sources
 def test_a_replica_that_ignores_the_ring_version_is_caught() -> None:
     with caught("the-ring-version-is-ignored"):
-        test_writes_that_are_late_by_some_stages_are_on_a_quorum_of_the_new_replicas(BEFORE, READ_OLD, 0)
+        test_writes_delayed_by_several_stages_reach_a_quorum_of_the_new_replicas(BEFORE, READ_OLD, 0)
 
 
 @pytest.mark.extended
 @pytest.mark.sources
 def test_a_plan_without_ring_versions_and_confirmations_is_caught() -> None:
     with caught("neither-ring-versions-nor-confirmations"):
-        test_writes_that_are_late_by_some_stages_are_on_a_quorum_of_the_new_replicas(BEFORE, READ_OLD, 0)
+        test_writes_delayed_by_several_stages_reach_a_quorum_of_the_new_replicas(BEFORE, READ_OLD, 0)
 
 
 # --- Clients see no error and lose no write while members come and go. Compare riak_kv#1754.
@@ -150,7 +150,7 @@ CHURN = {
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", (1, 2))
 @pytest.mark.parametrize("leaving", list(CHURN))
-def test_five_nodes_become_seven_and_five_again(leaving: str, seed: int) -> None:
+def test_no_write_is_lost_when_five_nodes_grow_to_seven_and_shrink_again(leaving: str, seed: int) -> None:
     cluster = SlowNetwork(5, seed)
     cluster.stock()
     traffic = Traffic(cluster, HOT_KEYS, clients=40, seed=seed)
@@ -196,7 +196,7 @@ DOWN_MS = 2_000
 
 
 class FlushedEngine(DictEngine):
-    """Keeps in mind which ledger would be found after a loss of power."""
+    """An engine that tracks which ledger would survive a power loss."""
 
     def __init__(self, ports: Ports) -> None:
         super().__init__(ports)
@@ -213,7 +213,7 @@ class FlushedEngine(DictEngine):
 
 
 class UnpoweredCluster(MembershipCluster):
-    """Whoever is killed has lost of its ledger what was not synced."""
+    """A cluster in which a killed node loses the unsynced part of its ledger."""
 
     def boot(self, number: int, newborn: bool = False) -> None:
         engine = self.engines.get(number)
@@ -233,7 +233,7 @@ class UnpoweredCluster(MembershipCluster):
 @pytest.mark.extended
 @pytest.mark.parametrize(("stage", "after_ms"), MOMENTS)
 @pytest.mark.parametrize("victim", list(VICTIMS))
-def test_whoever_loses_power_in_a_plan_goes_on_where_it_was(victim: str, stage: Stage | None, after_ms: int) -> None:
+def test_a_node_that_loses_power_during_a_plan_resumes_it(victim: str, stage: Stage | None, after_ms: int) -> None:
     cluster = UnpoweredCluster(4)
     cluster.stock()
     traffic = Traffic(cluster, [b"hot%d" % index for index in range(10)], clients=10)
@@ -344,7 +344,7 @@ def force_and_wait(cluster: MembershipCluster) -> None:
     cluster.run_until(lambda: all(len(ring().members) == 2 for ring in rings), "the two go on alone")
 
 
-def test_members_that_answer_are_not_lost() -> None:
+def test_members_that_answer_cannot_be_declared_lost() -> None:
     cluster = MembershipCluster(5)
     refused = force(cluster)
     assert isinstance(refused, Failure) and refused.kind == "caller"
@@ -356,7 +356,7 @@ def test_members_that_answer_are_not_lost() -> None:
 @pytest.mark.parametrize(
     "change", [MembershipChange("leave", "n3", stopped=True), MembershipChange("replace", "n3", by="n6", stopped=True)]
 )
-def test_a_member_that_answers_has_not_stopped(change: MembershipChange) -> None:
+def test_a_member_that_answers_cannot_be_declared_stopped(change: MembershipChange) -> None:
     cluster = MembershipCluster(5)
     cluster.stock()
     cluster.wait_to_join(6)
@@ -377,7 +377,7 @@ def test_one_broken_link_does_not_make_a_member_stopped() -> None:
 
 @pytest.mark.extended
 def test_removed_members_hand_over_what_they_had_acknowledged() -> None:
-    """Also of partitions of which the others had no replica."""
+    """This includes partitions of which the remaining members had no replica."""
     cluster = MembershipCluster(5)
     cluster.stock()
     cut_off(cluster)
@@ -393,8 +393,8 @@ def test_removed_members_hand_over_what_they_had_acknowledged() -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("stage", [Stage.CONNECT, Stage.READ_OLD])
-def test_removed_members_that_return_during_another_plan_end_after_it(stage: Stage) -> None:
-    """They waited for that plan for ever, and no tombstone was removed any more."""
+def test_removed_members_that_return_during_another_plan_exit_after_it(stage: Stage) -> None:
+    """Otherwise they would wait for that plan forever, and block the removal of tombstones."""
     cluster = MembershipCluster(5, anti_entropy=True)
     cluster.stock()
     cut_off(cluster)
@@ -436,7 +436,7 @@ def test_removed_members_do_not_hand_over_deleted_values() -> None:
 
 
 def test_a_removed_member_may_hand_over_its_writes_however_late_it_returns() -> None:
-    """However late that is: its last writes may be nowhere else."""
+    """Its last writes may exist nowhere else."""
     cluster = MembershipCluster(5)
     write_replicas, _ = cluster.preference_list(b"k")
     holder, other = write_replicas[0], write_replicas[1]
@@ -470,7 +470,8 @@ def removed_with_old_data() -> MembershipCluster:
 
 @pytest.mark.extended
 def test_removed_members_hand_over_values_that_are_older_than_grace() -> None:
-    """Nothing is forgotten for as long as `grace`, or an old value would pass for one that was deleted meanwhile."""
+    """Nothing is collected during `grace`, or an old value could be mistaken for one that was deleted in the
+    meantime."""
     cluster = removed_with_old_data()
     collect(cluster, 1, 2)
     assert not cluster.counter("records_collected")
@@ -480,7 +481,7 @@ def test_removed_members_hand_over_values_that_are_older_than_grace() -> None:
         assert cluster.read(1, key) == ([b"v-" + key] if place % 2 else [])
 
 
-def test_members_that_stay_away_do_not_keep_tombstones_for_ever() -> None:
+def test_absent_removed_members_do_not_keep_tombstones_forever() -> None:
     cluster = removed_with_old_data()
     cluster.wait(hours=GRACE_HOURS + 1)
     collect(cluster, 1, 2)

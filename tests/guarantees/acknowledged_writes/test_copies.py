@@ -62,7 +62,7 @@ def test_no_partition_has_two_replicas_on_one_node_or_host(partitions: int, memb
         assert_placed(owners, pool[leavers:])
 
 
-def test_the_seam_of_the_ring_has_no_owner_twice() -> None:
+def test_no_owner_appears_twice_where_the_ring_wraps_around() -> None:
     """64 tokens, 7 members: a plain rotation would end 1 2 and begin again 1 2 3."""
     members = [make_member(number, 1) for number in range(1, 8)]
     owners = create_ring("c" * 32, members, 64, N).owners
@@ -70,7 +70,7 @@ def test_the_seam_of_the_ring_has_no_owner_twice() -> None:
 
 
 def assert_joint_placed(ring: StagedRing) -> None:
-    """In one stage: each side has N replicas on different nodes, and everybody is a home or a fallback, once."""
+    """Check one stage: each side has N replicas on different nodes, and each node is a replica or a fallback, once."""
     placements = JointPlacements(ring)
     assert ring.transition is not None
     sides = (ring.transition.before, ring.transition.after)
@@ -87,7 +87,7 @@ def assert_joint_placed(ring: StagedRing) -> None:
 
 
 def carried_out(ring: StagedRing, plan: Plan) -> StagedRing:
-    """The ring after a plan, every stage of which was looked at."""
+    """Return the ring after a plan, and check each of its stages."""
     ring = start(ring, plan)
     while ring.transition is not None:
         assert_joint_placed(ring)
@@ -158,7 +158,7 @@ def grown() -> MembershipCluster:
 
 
 @pytest.mark.parametrize("lost", [1, 2, 3])
-def test_a_cluster_that_has_grown_to_three_nodes_may_lose_any_of_them(lost: int) -> None:
+def test_a_cluster_that_has_grown_to_three_nodes_survives_the_loss_of_any_one(lost: int) -> None:
     cluster = grown()
     cluster.kill(lost)
     for number in cluster.running():
@@ -175,7 +175,7 @@ def test_a_fourth_host_adds_no_copy() -> None:
 
 
 @pytest.mark.extended
-def test_what_an_operator_has_chosen_stays_until_it_is_taken_back() -> None:
+def test_an_n_that_the_operator_has_set_stays_until_it_is_reset() -> None:
     cluster = MembershipCluster(1, anti_entropy=True)
     set_bucket(cluster, b"cache", n="1")
     add_members(cluster, 2)
@@ -189,7 +189,7 @@ def test_what_an_operator_has_chosen_stays_until_it_is_taken_back() -> None:
     assert (quorum(cluster), quorum(cluster, b"cache")) == ((3, 2, 2), (3, 2, 2))
 
 
-def test_copies_do_not_become_fewer_when_a_host_leaves() -> None:
+def test_the_number_of_copies_stays_when_a_host_leaves() -> None:
     cluster = grown()
     refused = cluster.call(lambda reply: cluster.nodes[1].plan(MembershipChange("leave", "n3"), reply))
     assert isinstance(refused, Failure) and "lower n with `quorate bucket set`" in refused.message
@@ -245,7 +245,7 @@ RACK, OTHERS = (1, 2, 3), (4, 5, 6)
 
 @pytest.mark.extended
 @pytest.mark.parametrize("how", ["killed", "stopped", "cut off"])
-def test_a_rack_comes_back_complete(how: str) -> None:
+def test_a_rack_that_returns_gets_all_its_data(how: str) -> None:
     cluster = SmallCluster(size=6, partitions=64, options=QUICK_COLLECTION, anti_entropy=True)
     for key in RACK_KEYS:
         assert isinstance(cluster.put(1, key, b"years old", w=3), PutResult)
@@ -284,7 +284,7 @@ OLD = [b"session%d" % index for index in range(40)]
 
 
 def founders_set_back(founders: tuple[int, ...], machine_restarts: bool) -> MembershipCluster:
-    """The founders run as they were before the others joined, and are cut off from them. All hold old tombstones."""
+    """Restore the founders to before the others joined, and cut them off from those. All hold old tombstones."""
     cluster = MembershipCluster(len(founders), anti_entropy=True, options=NodeOptions(collect_quiet_ms=QUIET_MS))
     for key in OLD:
         assert isinstance(cluster.put(1, key, b"x"), PutResult)
@@ -313,7 +313,7 @@ def founders_set_back(founders: tuple[int, ...], machine_restarts: bool) -> Memb
     return cluster
 
 
-def test_what_a_founder_has_collected_before_others_joined_counts() -> None:
+def test_tombstones_that_a_founder_collected_before_others_joined_count_as_collected() -> None:
     cluster = MembershipCluster(1, anti_entropy=True, options=NodeOptions(collect_quiet_ms=QUIET_MS))
     for key in OLD:
         assert isinstance(cluster.put(1, key, b"x"), PutResult)

@@ -59,7 +59,7 @@ def test_an_extended_value_survives_the_generations_of_another_region(properties
 
 @always_writable
 @pytest.mark.parametrize("change", ["PERSIST @", "TTL @"])
-def test_emptying_the_next_generation_spares_an_expired_string(conflicts: str, change: str) -> None:
+def test_emptying_the_next_generation_keeps_an_expired_string(conflicts: str, change: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     writes = ["INCR @; GETDEL @", "INCR @; RENAME @ @x", "SADD @ a; SPOP @", "INCR @; GETDEL @; INCR @; GETDEL @"]
     apart(cluster, [("SET @ 50 EX 2", change, lines) for lines in writes], wait_ms=2_500)
@@ -149,7 +149,7 @@ def interrupt(cluster: TaggedCluster) -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("members", [25, 200])
-def test_a_partition_soon_after_another_keeps_the_prolonged_generation(members: int) -> None:
+def test_a_partition_soon_after_another_keeps_the_extended_generation(members: int) -> None:
     cluster = TaggedCluster()
     interrupt(cluster)
     creation = f"{generations(0, 9, members)}; SADD @ a; EXPIRE @ 2"
@@ -171,7 +171,7 @@ def test_a_member_that_keeps_failing_does_not_make_keys_grow() -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("members", ["a", MEMBERS.replace(" ", "x ")], ids=["small", "large"])
-def test_renaming_the_next_generation_spares_a_large_collection(members: str) -> None:
+def test_renaming_the_next_generation_keeps_a_large_collection(members: str) -> None:
     cluster = TaggedCluster()
     apart(cluster, [(f"SADD @ z {MEMBERS}; EXPIRE @ 2", "PERSIST @", f"SADD @ z {members}; RENAME @ @x")], 2_500)
     moved = {"z", *members.split()}
@@ -229,13 +229,13 @@ def test_a_key_that_keeps_expiring_stays_small() -> None:
     assert {len(record.siblings) for record in records(cluster)} == {1}
 
 
-def test_one_healthy_region_spares_nothing() -> None:
+def test_a_single_healthy_region_keeps_no_expired_values() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_numbered_key(0, f"APPEND @ a; {AGAIN}; APPEND @ b; wait 100"))
     assert {len(record.siblings) for record in records(cluster)} == {1}
 
 
-def test_a_slower_clock_does_not_show_a_spared_string_again() -> None:
+def test_a_slower_clock_does_not_revive_a_retained_expired_string() -> None:
     cluster = Regions()
     cluster.call(US, on_numbered_key(0, "SET @ a PX 1000; wait 1010; APPEND @ b"))
     (record, *_) = [one for one in records(cluster) if len(one.siblings) == 2]
@@ -309,7 +309,7 @@ def test_a_string_stays_while_another_replica_keeps_failing(write):
 
 
 @pytest.mark.sources
-def test_a_counter_without_room_is_refused_until_it_is_replaced(monkeypatch):
+def test_a_full_counter_refuses_writes_until_it_is_replaced(monkeypatch):
     monkeypatch.setattr(late_extensions, "EXPIRED_SUMS_MAX", 10)
     cluster = prolonged_at_a_cut_off_replica("INCRBY @ 50")
     cluster.call(cluster.second, on_numbered_key(0, "INCR @; PEXPIRE @ 5; wait 10; " * 10 + "GET @"))
@@ -319,7 +319,7 @@ def test_a_counter_without_room_is_refused_until_it_is_replaced(monkeypatch):
 
 @pytest.mark.extended
 @pytest.mark.parametrize("write", [*WRITES, "KV.PUT @ 1 CTX ?; INCR @"])
-def test_a_slow_extension_finds_its_string_among_many(write):
+def test_a_delayed_ttl_extension_finds_its_string_among_many_expired_ones(write):
     cluster = Regions()
     call_with_contexts(cluster, EU, 0, f"{write}; PEXPIRE @ 900")
     cluster.world.run(910)
@@ -340,7 +340,7 @@ def test_a_slow_extension_finds_its_string_among_many(write):
 
 
 @pytest.mark.slow
-def test_a_large_value_waits_until_expired_ones_can_go():
+def test_a_large_value_is_refused_until_expired_values_can_be_dropped():
     cluster = Regions()
     put = f"KV.PUT @ {'x' * 7_500_000} CTX ?"
     for _ in range(2):
@@ -352,7 +352,7 @@ def test_a_large_value_waits_until_expired_ones_can_go():
 
 
 @pytest.mark.parametrize("replacement", ["DEL @", "SET @ y GET"])
-def test_a_patch_does_not_spare_what_the_same_event_has_deleted(replacement):
+def test_a_patch_does_not_keep_what_the_same_write_has_deleted(replacement):
     cluster = prolonged_at_a_cut_off_replica("SET @ old")
     lines = ["APPEND @ x", "APPEND @ x", replacement, "APPEND @ z"]
     race(cluster, *[(0, cluster.second, on_numbered_key(0, line)) for line in lines])
@@ -361,7 +361,7 @@ def test_a_patch_does_not_spare_what_the_same_event_has_deleted(replacement):
 
 
 @pytest.mark.slow
-def test_a_refusal_spares_the_other_commands_of_its_event():
+def test_a_refused_command_does_not_fail_the_others_in_its_batch():
     cluster = Regions()
     cluster.call(EU, on_numbered_key(0, "APPEND @ x; PEXPIRE @ 5; wait 8; " * (EXPIRED_STRINGS_MAX + 1) + "GET @"))
     replies = race(
@@ -371,7 +371,7 @@ def test_a_refusal_spares_the_other_commands_of_its_event():
 
 
 @pytest.mark.parametrize("write", WRITES)
-def test_a_replica_that_was_down_can_prolong_what_a_fallback_gave_it(write):
+def test_a_replica_that_was_down_can_extend_a_value_from_a_fallback(write):
     cluster = TaggedCluster()
     cluster.kill(cluster.first)
     cluster.call(cluster.second, on_numbered_key(0, "wait 1000; SET @ a EX 5"))

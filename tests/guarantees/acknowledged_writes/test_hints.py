@@ -22,7 +22,7 @@ from tests.unit.small_cluster import SmallCluster, founding, member
 
 
 @pytest.mark.parametrize("while_the_holder_is_down", [True, False])
-def test_a_restarted_holder_hands_over_without_traffic(while_the_holder_is_down: bool) -> None:
+def test_a_restarted_fallback_delivers_its_hints_without_traffic(while_the_holder_is_down: bool) -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     home, holder = write_replicas[1], fallbacks[0]
@@ -47,7 +47,7 @@ def test_a_restarted_holder_hands_over_without_traffic(while_the_holder_is_down:
 
 
 def test_a_replica_that_was_only_suspected_gets_its_hints_at_the_next_pass() -> None:
-    """No event at all says that the home can be reached: the connection never broke, it was only suspected."""
+    """No event signals that the replica is reachable again, because it was only suspected and never disconnected."""
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     cluster.muted = {write_replicas[1]}
@@ -70,7 +70,7 @@ OPTIONS = NodeOptions(hint_home_awaited_ms=AWAITED_MS)
 
 @pytest.mark.extended
 @pytest.mark.parametrize("w", [1, 2, 3])
-def test_a_write_that_only_fallbacks_took_outlives_any_outage(w: int) -> None:
+def test_a_write_that_only_fallbacks_stored_outlives_any_outage(w: int) -> None:
     cluster = SmallCluster(size=6, options=OPTIONS, anti_entropy=True)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     for home in write_replicas:
@@ -85,8 +85,8 @@ def test_a_write_that_only_fallbacks_took_outlives_any_outage(w: int) -> None:
     assert cluster.hints() == {}
 
 
-def test_what_is_kept_for_a_home_that_stays_away_goes_to_the_other_homes() -> None:
-    """So a dead node does not fill the others with hints. It gets the write from a replica when it is back."""
+def test_hints_for_a_long_absent_replica_go_to_the_other_replicas() -> None:
+    """So a dead node does not fill the others with hints. It gets the write from a replica when it returns."""
     cluster = SmallCluster(size=4, options=OPTIONS)
     write_replicas, (fallback,) = cluster.preference_list(b"k")
     for other in write_replicas[:2]:
@@ -102,7 +102,7 @@ def test_what_is_kept_for_a_home_that_stays_away_goes_to_the_other_homes() -> No
     assert cluster.bodies(b"k")[fallback - 1] is None
 
 
-def test_a_home_that_is_away_for_a_moment_keeps_its_hints() -> None:
+def test_hints_for_a_briefly_absent_replica_are_kept() -> None:
     cluster = SmallCluster(size=4, options=OPTIONS)
     write_replicas, (fallback,) = cluster.preference_list(b"k")
     cluster.kill(write_replicas[2])
@@ -114,8 +114,8 @@ def test_a_home_that_is_away_for_a_moment_keeps_its_hints() -> None:
     assert cluster.counter("hints_delivered") == 1 and cluster.counter("hints_redirected") == 0
 
 
-def test_a_home_that_was_away_for_long_is_awaited_again() -> None:
-    """Its next absence counts from its own beginning."""
+def test_hints_wait_again_for_a_replica_that_has_returned_after_a_long_absence() -> None:
+    """The replica's next absence is timed from its own start."""
     cluster = SmallCluster(size=4, options=OPTIONS)
     write_replicas, (fallback,) = cluster.preference_list(b"k")
     for value, expected in ((b"first", {}), (b"second", {fallback: {write_replicas[2]: 1}})):
@@ -131,7 +131,7 @@ HOUR_MS = 3_600_000
 
 
 @pytest.mark.parametrize("step_hours", [-1_000, -13, 13, 1_000])
-def test_a_clock_that_is_set_right_drops_no_hint(step_hours: int) -> None:
+def test_correcting_a_clock_drops_no_hint(step_hours: int) -> None:
     cluster = SmallCluster(size=6, anti_entropy=True)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     for number in fallbacks:
@@ -159,7 +159,7 @@ def without(cluster: SmallCluster, gone: int) -> Ring:
 
 
 def adopt(cluster: SmallCluster, ring: Ring, gone: int) -> None:
-    """All members start again, new to the ring of the others; the one that is gone does not."""
+    """Restart all remaining members with the new ring."""
     for number in cluster.nodes:
         if cluster.ports[number].alive:
             cluster.kill(number)
@@ -171,7 +171,7 @@ def adopt(cluster: SmallCluster, ring: Ring, gone: int) -> None:
 
 
 def scenario(size: int) -> tuple[SmallCluster, int, list[bytes]]:
-    """The home of many keys is away for good; every write was acknowledged by hints alone or by homes as well."""
+    """A replica of many keys is gone for good. Each write was acknowledged by fallbacks alone, or by replicas too."""
     cluster = SmallCluster(size=size)
     gone = size
     keys = [b"k%d" % index for index in range(20)]
@@ -183,7 +183,7 @@ def scenario(size: int) -> tuple[SmallCluster, int, list[bytes]]:
     return cluster, gone, keys
 
 
-def test_hints_of_a_member_that_left_reach_the_replicas_that_the_keys_have_now() -> None:
+def test_hints_for_a_member_that_left_reach_the_current_replicas() -> None:
     for size in (4, 5):
         cluster, gone, keys = scenario(size)
         assert any(gone in by_replica for by_replica in cluster.hints().values())
@@ -196,7 +196,7 @@ def test_hints_of_a_member_that_left_reach_the_replicas_that_the_keys_have_now()
                 assert cluster.values(replica, key, r=2) == [b"v-" + key], "no acknowledged write is lost (D)"
 
 
-def test_a_holder_that_is_a_replica_now_keeps_what_it_kept_for_another() -> None:
+def test_a_fallback_that_becomes_a_replica_keeps_the_hinted_writes() -> None:
     """In a cluster of four every survivor is a replica of nearly everything: it has to merge its own hints."""
     cluster = SmallCluster(size=4)
     gone = 4
@@ -214,7 +214,7 @@ def test_a_holder_that_is_a_replica_now_keeps_what_it_kept_for_another() -> None
         assert cluster.values(replica, key, r=1) == [b"only here"]
 
 
-def test_while_some_replica_is_away_the_hint_stays_and_hints_of_other_keys_go() -> None:
+def test_a_hint_stays_while_a_replica_is_away_and_other_hints_are_delivered() -> None:
     cluster, gone, keys = scenario(5)
     adopt(cluster, without(cluster, gone), gone)
     away = 1
@@ -240,7 +240,7 @@ CHANGES = {"leave": MembershipChange("leave", "n5"), "replace": MembershipChange
 
 
 def only_in_a_hint(cluster: MembershipCluster, holder: int, home: int) -> list[bytes]:
-    """Keys of which an acknowledged write is nowhere but in the hint that `holder` keeps for `home`.
+    """Return the keys with an acknowledged write that exists only in the hint that `holder` keeps for `home`.
 
     It was written with W=1 when the holder could reach nobody. The hints for the other homes were lost with its disk.
     """
@@ -278,7 +278,7 @@ def check_kept(cluster: MembershipCluster, keys: list[bytes]) -> None:
 
 
 @pytest.mark.parametrize("change", list(CHANGES))
-def test_what_others_keep_for_a_member_that_stopped_survives_the_plan(change: str) -> None:
+def test_hints_for_a_stopped_member_survive_the_plan(change: str) -> None:
     cluster = MembershipCluster(5)
     cluster.wait_to_join(6)
     cluster.kill(LEAVER)
@@ -298,7 +298,7 @@ def test_what_others_keep_for_a_member_that_stopped_survives_the_plan(change: st
         ("replace", "after it"),
     ],
 )
-def test_what_the_leaver_keeps_for_another_survives_the_plan(change: str, returns: str) -> None:
+def test_hints_on_a_leaving_member_survive_the_plan(change: str, returns: str) -> None:
     cluster = MembershipCluster(5)
     cluster.wait_to_join(6)
     cluster.kill(AWAY)

@@ -73,7 +73,7 @@ def keys_after_losing(cluster: LossyRegions, lost: tuple[int, ...], survivor: in
 
 @pytest.mark.parametrize("kind", MOVES)
 @pytest.mark.parametrize(("mover", "other", "survivor"), [(EU, AP, US), (US, AP, EU), (US, EU, AP)])
-def test_the_last_region_has_the_copy(
+def test_the_last_remaining_region_has_the_moved_value(
     kind: str, mover: tuple[int, ...], other: tuple[int, ...], survivor: tuple[int, ...]
 ) -> None:
     cluster = LossyRegions()
@@ -120,7 +120,7 @@ def test_the_node_that_moves_can_be_the_only_copy_in_its_region(kind: str) -> No
 
 
 @pytest.mark.extended
-def test_all_siblings_arrive() -> None:
+def test_a_move_copies_all_siblings() -> None:
     cluster = LossyRegions()
     cluster.race((0, EU[0], "SET b:from a"), (0, AP[0], "SET b:from b"))
     cluster.losses, cluster.deaf = 2, US
@@ -171,7 +171,7 @@ def test_the_source_stays_if_the_copy_does_not_arrive(
 
 @pytest.mark.extended
 @pytest.mark.parametrize("kind", MOVES)
-def test_a_move_writes_nothing_while_a_region_is_out_of_reach(kind: str) -> None:
+def test_a_move_writes_nothing_while_a_region_is_unreachable(kind: str) -> None:
     cluster = LossyRegions()
     move = cluster.create(kind)
     cluster.part(*AP)
@@ -188,7 +188,7 @@ def test_a_move_writes_nothing_while_a_region_is_out_of_reach(kind: str) -> None
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("source", "target"), [("regions=eu,us", ""), ("", "regions=eu,us"), (NONE, NONE)])
-def test_a_region_that_needs_no_copy_may_be_out_of_reach(source: str, target: str) -> None:
+def test_a_region_that_needs_no_copy_may_be_unreachable(source: str, target: str) -> None:
     cluster = LossyRegions(source, target)
     move = cluster.create()
     cluster.part(*AP)

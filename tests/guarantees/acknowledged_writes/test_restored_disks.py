@@ -39,7 +39,7 @@ from tests.unit.small_cluster import SmallCluster
 
 
 def wipe_then_write(choose_actor: ActorChoice) -> bool:
-    """Does the write that follows the loss of the disk survive repair?"""
+    """Return whether the write after the loss of the disk survives repair."""
     replicas = PureReplicas(2, choose_actor)
     first, second = replicas.stores
     replicas.put(first)
@@ -67,7 +67,7 @@ def unclean_stop_then_write(choose_actor: ActorChoice) -> bool:
 
 
 def old_copy_arrives_first(choose_actor: ActorChoice) -> bool:
-    """Does the write that follows wipe and late handoff survive repair?"""
+    """Return whether the write after a wipe and a late handoff survives repair."""
     replicas = PureReplicas(3, choose_actor)
     first, second, fallback = replicas.stores
     replicas.put(first)
@@ -91,7 +91,9 @@ def old_copy_arrives_first(choose_actor: ActorChoice) -> bool:
         (old_copy_arrives_first, [member_alone, epoch_per_key]),
     ],
 )
-def test_the_next_write_survives_and_would_not_under_a_weaker_rule(survives, weaker_rules: list[ActorChoice]) -> None:
+def test_the_first_write_after_data_loss_survives_and_would_be_lost_under_a_weaker_rule(
+    survives, weaker_rules: list[ActorChoice]
+) -> None:
     assert survives(by_the_rule)
     assert [rule for rule in weaker_rules if survives(rule)] == []
 
@@ -139,7 +141,7 @@ def test_a_replicated_record_carries_no_marker() -> None:
     assert member_of(second.disk.marker) == second.member
 
 
-def test_a_store_that_has_its_own_marker_does_not_mint_again() -> None:
+def test_a_store_with_its_own_marker_does_not_start_a_new_epoch() -> None:
     replicas = PureReplicas(2)
     first, second = replicas.stores
     replicas.put(first)
@@ -154,7 +156,7 @@ def test_a_store_that_has_its_own_marker_does_not_mint_again() -> None:
     assert len(first.disk.record.clock) == 2, "one clock entry for each incarnation that coordinated, not for each put"
 
 
-def test_a_damaged_record_counts_as_none_and_the_next_write_stands() -> None:
+def test_a_damaged_record_counts_as_missing_and_the_next_write_survives() -> None:
     replicas = PureReplicas(2)
     first, second = replicas.stores
     replicas.put(first)
@@ -201,7 +203,7 @@ def values_of(replies: list[object]) -> list[bytes]:
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("others_gone", [False, True])
-def test_what_a_get_shows_survives_a_kill_in_the_same_turn(others_gone: bool) -> None:
+def test_a_value_that_a_get_returned_survives_a_kill_in_the_same_loop_turn(others_gone: bool) -> None:
     cluster = SmallCluster(3)
     (first,) = put_at_n1(cluster, b"first", None, 1)  # The next put with w=1 then needs no answer from a peer to begin.
     assert isinstance(first, PutResult)
@@ -224,7 +226,7 @@ def test_what_a_get_shows_survives_a_kill_in_the_same_turn(others_gone: bool) ->
     assert values_of(get_at(cluster, 2, 3)) == [b"concurrent", b"third"], "nobody had seen the concurrent value"
 
 
-def test_what_the_disk_refused_is_not_shown() -> None:
+def test_a_write_that_the_disk_refused_is_not_readable() -> None:
     cluster = SmallCluster(3)
     (first,) = put_at_n1(cluster, b"first", None, 3)
     assert isinstance(first, PutResult)
@@ -258,7 +260,7 @@ def test_a_restored_disk_loses_neither_the_writes_of_others_nor_its_next_one(ant
 
 
 def test_a_restored_node_serves_no_client_before_it_has_met_its_peers() -> None:
-    """What it holds may be outdated, and nobody could say so."""
+    """The node's data may be outdated, and only a peer could tell it so."""
     cluster = SmallCluster(anti_entropy=True)
     add_sibling(cluster, 2, b"1")
     snapshot = dict(cluster.engines[2].data)
@@ -337,7 +339,7 @@ def with_a_copy_of_n2() -> tuple[SmallCluster, Snapshot]:
     return cluster, copied(cluster, 2)
 
 
-def test_the_next_write_of_an_older_copy_is_a_new_event() -> None:
+def test_the_next_write_of_an_older_copy_gets_a_new_version() -> None:
     cluster, disk = with_a_copy_of_n2()
     add_sibling(cluster, 2, b"2")
     restarted(cluster, 2, disk)
@@ -348,8 +350,8 @@ def test_the_next_write_of_an_older_copy_is_a_new_event() -> None:
 
 
 @pytest.mark.parametrize("restarts", [1, 3])
-def test_a_restart_is_not_taken_for_an_older_copy(restarts: int) -> None:
-    """Each incarnation reserves more epochs than the one before: that is no sign of a copy, and the actors stay."""
+def test_a_restart_is_not_mistaken_for_an_older_copy(restarts: int) -> None:
+    """Each incarnation reserves more epochs than the last. That does not indicate a copy, so the actors stay."""
     cluster, _ = with_a_copy_of_n2()
     for _ in range(restarts):
         restarted(cluster, 2)
@@ -360,7 +362,7 @@ def test_a_restart_is_not_taken_for_an_older_copy(restarts: int) -> None:
     assert "former_incarnations_found" not in cluster.nodes[2].ports.counters
 
 
-def test_a_new_connection_is_not_taken_for_an_older_copy() -> None:
+def test_a_new_connection_is_not_mistaken_for_an_older_copy() -> None:
     cluster, _ = with_a_copy_of_n2()
     for _ in range(3):
         cluster.cut(1, 2)
@@ -369,7 +371,7 @@ def test_a_new_connection_is_not_taken_for_an_older_copy() -> None:
     assert "former_incarnations_found" not in cluster.nodes[2].ports.counters
 
 
-def test_peers_remember_over_their_own_restarts() -> None:
+def test_peers_remember_a_nodes_incarnation_across_their_own_restarts() -> None:
     cluster, disk = with_a_copy_of_n2()
     add_sibling(cluster, 2, b"2")
     for peer in (1, 3):
@@ -380,9 +382,9 @@ def test_peers_remember_over_their_own_restarts() -> None:
     assert cluster.values(1, KEY, r=3) == [b"1", b"2", b"3"]
 
 
-def test_epochs_that_nobody_heard_of_are_not_issued_again() -> None:
-    """The later incarnation had reserved more than it could tell before it died; its clock tells how much that may
-    be."""
+def test_epochs_that_no_peer_has_seen_are_not_issued_again() -> None:
+    """The later incarnation died before it could report all epochs that it had reserved. Its clock bounds their
+    number."""
     cluster, disk = with_a_copy_of_n2()
     epochs = cluster.nodes[2].storage.epochs
     cluster.muted |= {1, 3}
@@ -396,7 +398,7 @@ def test_epochs_that_nobody_heard_of_are_not_issued_again() -> None:
 
 
 def test_an_older_copy_is_recognised_only_once() -> None:
-    """After it has changed its ways, the same memory of its peers means nothing."""
+    """Once the node has recovered, the same evidence from its peers must not trigger another recovery."""
     cluster, disk = with_a_copy_of_n2()
     restarted(cluster, 2, disk)
     found = cluster.nodes[2].ports.counters["former_incarnations_found"]
@@ -410,7 +412,7 @@ def test_an_older_copy_is_recognised_only_once() -> None:
 
 
 class Picture(NamedTuple):
-    """A machine's disk, and what of its memory is not on the disk."""
+    """A snapshot of a machine's disk and of its memory."""
 
     data: dict[Any, bytes]
     incarnations: list[int]
@@ -433,7 +435,7 @@ def picture_of(cluster: SmallCluster, number: int) -> Picture:
 
 
 def set_back(cluster: SmallCluster, number: int, picture: Picture) -> None:
-    """The machine goes on from the picture: the same process, with the memory that it had then."""
+    """Resume the machine from the snapshot: the same process, with the memory that it had then."""
     cluster.kill(number)
     cluster.engines[number].data = dict(picture.data)
     cluster.engines[number]._witness = Witness.AGREES
@@ -478,7 +480,7 @@ def test_a_lost_connection_begins_no_new_incarnation() -> None:
 
 
 def test_the_votes_of_a_restored_machine_count_as_forgotten() -> None:
-    """As with a disk that was set back."""
+    """The same holds for a restored disk."""
     cluster = SmallCluster()
     picture = picture_of(cluster, 2)
     cluster.kill(3)
@@ -505,7 +507,7 @@ def test_the_votes_of_a_restored_machine_count_as_forgotten() -> None:
 
 
 @pytest.mark.parametrize("order", [(2, 1, 3), (3, 1, 2), (1, 3, 2)])
-def test_what_the_snapshots_hold_and_what_is_written_next_stay(order: tuple[int, int, int]) -> None:
+def test_values_in_the_snapshots_and_later_writes_both_survive(order: tuple[int, int, int]) -> None:
     cluster = SmallCluster(anti_entropy=True)
     add_sibling(cluster, 2, b"before")
     snapshots = {}

@@ -51,7 +51,7 @@ def prolong(cluster: Regions, number: int, creation: str, change: str = "PERSIST
 
 @pytest.mark.extended
 @always_writable
-def test_what_no_client_has_seen_stays(conflicts: str) -> None:
+def test_values_that_no_client_has_seen_survive(conflicts: str) -> None:
     cluster = Regions()
     cluster.call(EU, f"KV.BUCKET b conflicts={conflicts}; wait 2000")
     found = []
@@ -63,7 +63,7 @@ def test_what_no_client_has_seen_stays(conflicts: str) -> None:
 
 
 @pytest.mark.slow
-def test_without_an_extension_nothing_returns() -> None:
+def test_without_a_ttl_extension_no_expired_value_returns() -> None:
     cluster = Regions()
     found = []
     for number, (creation, writes, read, _) in enumerate(CASES):
@@ -83,7 +83,7 @@ def test_without_an_extension_nothing_returns() -> None:
         ("INCR @; KV.DEL @ CTX ?", [b"milk"]),
     ],
 )
-def test_a_context_leaves_a_string_that_had_expired(creation: str, writes: str, values: list[bytes]) -> None:
+def test_a_context_does_not_remove_a_string_that_had_expired(creation: str, writes: str, values: list[bytes]) -> None:
     cluster = Regions()
     prolong(cluster, 0, creation)
     call_with_contexts(cluster, EU, 0, writes)
@@ -91,7 +91,7 @@ def test_a_context_leaves_a_string_that_had_expired(creation: str, writes: str, 
 
 
 @pytest.mark.extended
-def test_a_context_leaves_a_string_that_was_extended_across_a_partition() -> None:
+def test_a_context_does_not_remove_a_string_that_was_extended_across_a_partition() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_numbered_key(0, "SET @ milk EX 2"))
     cluster.part(cluster.first, cluster.fallback)
@@ -108,7 +108,9 @@ def test_a_context_leaves_a_string_that_was_extended_across_a_partition() -> Non
 @pytest.mark.slow
 @always_writable
 @pytest.mark.parametrize(("change", "old"), [("PERSIST @", 2_000), ("EXISTS @", 0)])
-def test_a_context_leaves_the_expired_members_of_a_large_collection(conflicts: str, change: str, old: int) -> None:
+def test_a_context_does_not_remove_the_expired_members_of_a_large_collection(
+    conflicts: str, change: str, old: int
+) -> None:
     cluster = Regions()
     cluster.call(EU, f"KV.BUCKET b conflicts={conflicts}; wait 2000")
     for number, (before, after) in enumerate([("PING", "PING"), ("SADD @ b", "PING"), ("SADD @ b", "SADD @ c")]):
@@ -119,7 +121,7 @@ def test_a_context_leaves_the_expired_members_of_a_large_collection(conflicts: s
 
 
 @pytest.mark.extended
-def test_a_context_leaves_the_expired_sums_of_a_large_collection() -> None:
+def test_a_context_does_not_remove_the_expired_counters_of_a_large_collection() -> None:
     cluster = Regions()
     cluster.call(US, on_numbered_key(0, "ZINCRBY @ 100 a; wait 500"))
     prolong(cluster, 0, "ZADD @ " + " ".join([f"1 m{number}" for number in range(500)]))
@@ -130,7 +132,7 @@ def test_a_context_leaves_the_expired_sums_of_a_large_collection() -> None:
     ]
 
 
-def test_a_copy_leaves_a_string_that_had_expired() -> None:
+def test_a_copy_does_not_remove_a_string_that_had_expired() -> None:
     cluster = Regions()
     cluster.call(EU, on_numbered_key(0, "SET @x tea"))
     prolong(cluster, 0, "SET @ milk")
@@ -139,7 +141,7 @@ def test_a_copy_leaves_a_string_that_had_expired() -> None:
 
 
 @pytest.mark.parametrize("drain", ["GETDEL @", "GETSET @ 0"])
-def test_drains_and_increments_of_one_event_add_up_beside_an_expired_counter(drain: str) -> None:
+def test_batched_resets_and_increments_add_up_beside_an_expired_counter(drain: str) -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_numbered_key(0, "INCRBY @ 100; PEXPIRE @ 5; wait 10; INCR @"))
     lines = ["INCRBY @ 2", "INCRBY @ 4", drain, "INCRBY @ 8", drain, "INCRBY @ 16"]
@@ -225,7 +227,7 @@ def test_a_fresh_context_works_in_the_other_region() -> None:
 
 
 @pytest.mark.extended
-def test_a_replaced_lifetime_does_not_apply_beside_spared_elements() -> None:
+def test_a_replaced_ttl_does_not_apply_to_retained_elements() -> None:
     cluster = Regions()
     prolong(cluster, 0, "SADD @ a", "EXISTS @")
     context = cluster.call(EU, on_numbered_key(0, "SADD @ b; KV.GET @"))[0].decode()
@@ -236,7 +238,7 @@ def test_a_replaced_lifetime_does_not_apply_beside_spared_elements() -> None:
     "write", ["KV.DEL @ CTX ?", "KV.PUT @ v CTX ?; KV.DEL @ CTX ?", "KV.DEL @ CTX ?; INCR @; KV.DEL @ CTX ?"]
 )
 @pytest.mark.parametrize("addition", ["SADD @ old", "INCR @", f"SADD @ {MEMBERS}"], ids=["set", "counter", "large"])
-def test_spared_values_keep_the_lifetime_that_has_ended_them(addition: str, write: str) -> None:
+def test_retained_values_keep_the_ttl_that_expired_them(addition: str, write: str) -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_numbered_key(0, addition))
     cluster.part(cluster.first, cluster.fallback)
@@ -291,7 +293,7 @@ DRAINS = [
 @pytest.mark.slow
 @always_writable
 @pytest.mark.parametrize("creation", CREATIONS)
-def test_a_drain_keeps_the_increments_of_the_other_side(conflicts: str, creation: str) -> None:
+def test_reading_and_resetting_a_counter_keeps_the_other_sides_increments(conflicts: str, creation: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     for key, (writes, total, ttl_s) in enumerate(DRAINS):
         assert across_a_partition(cluster, creation, "INCRBY @ 7", writes, key) == b"%d" % total, writes
@@ -314,7 +316,7 @@ def test_increments_count_if_their_side_has_begun_another_generation(conflicts: 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("seed", range(4))
-def test_changes_of_the_lifetime_may_race_with_the_drains(seed: int) -> None:
+def test_ttl_changes_may_race_with_counter_resets(seed: int) -> None:
     """One that has found a counter writes the element `LATEST` again."""
     cluster, rng = TaggedCluster(), Random(seed)
     majority = sorted(set(cluster.nodes) - {cluster.first, cluster.fallback})
@@ -337,7 +339,7 @@ def test_changes_of_the_lifetime_may_race_with_the_drains(seed: int) -> None:
         ("SET @ 50 EX 1000", "APPEND @ 0", "DEL @; HSET @ a b"),
     ],
 )
-def test_a_number_that_loses_to_a_later_write_leaves_it_no_lifetime(creation: str, drain: str, later: str) -> None:
+def test_a_number_that_loses_to_a_later_write_does_not_pass_on_its_ttl(creation: str, drain: str, later: str) -> None:
     cluster = TaggedCluster("conflicts=lww ttl=10")
     cluster.call(cluster.first, on_numbered_key(0, creation))
     cluster.part(cluster.first, cluster.fallback)
@@ -354,7 +356,7 @@ def test_writes_renew_the_ttl_of_the_bucket_for_concurrent_increments(renewal: s
 
 
 @pytest.mark.slow
-def test_a_drain_counts_no_increments_that_have_expired() -> None:
+def test_a_counter_reset_counts_no_expired_increments() -> None:
     own_expiry, drain_twice = "EXPIRE @ 1; INCRBY @ 7", f"{LATER}; GETSET @ 0; GETSET @ 0"
     new_counter, drain = f"{LATER}; INCR @; EXPIRE @ 500; GETSET @ 0", f"PERSIST @; {LATER}; GETSET @ 0"
     # The commands before the partition, of the minority and of the majority, and the value afterwards.
@@ -375,7 +377,7 @@ def test_a_drain_counts_no_increments_that_have_expired() -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("creation", CREATIONS)
-def test_a_drain_keeps_the_increments_of_a_healthy_region(creation: str) -> None:
+def test_a_counter_reset_keeps_the_increments_of_a_healthy_region(creation: str) -> None:
     cluster = Regions()
     cluster.between_regions_ms = 400
     cluster.call(EU, on_numbered_key(0, f"{creation}; wait 2900"))
@@ -386,9 +388,9 @@ def test_a_drain_keeps_the_increments_of_a_healthy_region(creation: str) -> None
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_drain_that_hides_increments_is_caught() -> None:
+def test_a_counter_reset_that_hides_increments_is_caught() -> None:
     with caught("a-drain-hides-concurrent-increments"):
-        test_a_drain_keeps_the_increments_of_a_healthy_region(CREATIONS[0])
+        test_a_counter_reset_keeps_the_increments_of_a_healthy_region(CREATIONS[0])
 
 
 @pytest.mark.parametrize(
@@ -400,7 +402,7 @@ def test_a_drain_that_hides_increments_is_caught() -> None:
         ("INCR @; EXPIRE @ 500; GETSET @ 0; SET @ 0", False),
     ],
 )
-def test_only_a_drained_counter_with_a_lifetime_keeps_elements(writes: str, has_elements: bool) -> None:
+def test_only_a_reset_counter_with_a_ttl_keeps_elements(writes: str, has_elements: bool) -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_numbered_key(0, f"{writes}; wait 100; PING"))
     record = record_at(cluster, cluster.second, b"{k}0")
@@ -414,7 +416,7 @@ def test_only_a_drained_counter_with_a_lifetime_keeps_elements(writes: str, has_
 @pytest.mark.parametrize(
     "write", ["INCR b:k", "HINCRBY b:k a 1", "ZINCRBY b:k 1 a", "HSET b:k a 1", "SADD b:k a", "ZADD b:k 1 a"]
 )
-def test_a_write_that_is_acknowledged_outlives_the_deleted_key(properties: str, write: str) -> None:
+def test_an_acknowledged_write_outlives_the_deleted_key(properties: str, write: str) -> None:
     cluster = RedisCluster(properties, "strict=true")
     outcomes = []
     for left_ms in range(7):

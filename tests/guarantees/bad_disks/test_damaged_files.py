@@ -76,7 +76,7 @@ def folder() -> Iterator[Path]:
 
 
 def begin(path: Path) -> Standing:
-    """What a start does before it opens the store."""
+    """Do what a starting node does before it opens the store."""
     directory = DataDirectory.open(path)
     try:
         standing = identify(NodeConfiguration(), directory)
@@ -93,7 +93,7 @@ def names_the_next_step(error: StartupError) -> bool:
 @pytest.mark.extended
 @pytest.mark.integration
 @pytest.mark.parametrize("name", ["identity.json", "cluster.json", "lock"])
-def test_a_node_is_who_it_was_or_says_what_is_damaged(node: dict[str, bytes], folder: Path, name: str) -> None:
+def test_a_node_keeps_its_identity_or_reports_the_damaged_file(node: dict[str, bytes], folder: Path, name: str) -> None:
     whole = begin(lay_out(folder / "n1", node))
     started = refused = 0
     for what, content in damaged(node[name], TRIED_MAX):
@@ -115,7 +115,7 @@ def test_a_node_is_who_it_was_or_says_what_is_damaged(node: dict[str, bytes], fo
 @pytest.mark.extended
 @pytest.mark.integration
 @pytest.mark.parametrize("name", ["identity.json", "cluster.json"])
-def test_a_file_that_is_gone_is_not_taken_for_a_new_node(node: dict[str, bytes], folder: Path, name: str) -> None:
+def test_a_missing_file_is_not_mistaken_for_a_new_node(node: dict[str, bytes], folder: Path, name: str) -> None:
     path = lay_out(folder / "n1", {key: content for key, content in node.items() if key != name})
     with pytest.raises(StartupError, match=name) as caught:
         begin(path)
@@ -124,7 +124,7 @@ def test_a_file_that_is_gone_is_not_taken_for_a_new_node(node: dict[str, bytes],
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_who_waits_to_be_joined_stays_the_same_or_says_what_is_damaged(folder: Path) -> None:
+def test_a_waiting_node_keeps_its_identity_or_reports_the_damaged_file(folder: Path) -> None:
     port = free_base_port()
     configuration = NodeConfiguration(
         name="n4",
@@ -153,7 +153,7 @@ def test_who_waits_to_be_joined_stays_the_same_or_says_what_is_damaged(folder: P
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_a_node_that_has_left_stays_away_whatever_happens_to_its_note(node: dict[str, bytes], folder: Path) -> None:
+def test_a_node_that_has_left_cannot_rejoin_even_if_its_marker_is_damaged(node: dict[str, bytes], folder: Path) -> None:
     path = lay_out(folder / "n1", node)
     directory = DataDirectory.open(path)
     directory.retire(Retirement("n1", "has left cluster x", "2025-01-01T00:00:00Z"))
@@ -167,7 +167,7 @@ def test_a_node_that_has_left_stays_away_whatever_happens_to_its_note(node: dict
 
 
 def contents(store: Path) -> tuple[dict[bytes, bytes], bool]:
-    """(all that the store holds, whether writes may be missing); everything there has been written once, and whole."""
+    """Return the store's contents, and whether writes may be missing. Every record found must have been written."""
     engine = RocksDbEngine(store, lambda callback: None)
     try:
         for key, stored in engine.scan(Space.DATA, b"", END):
@@ -184,7 +184,7 @@ def contents(store: Path) -> tuple[dict[bytes, bytes], bool]:
 
 @pytest.mark.slow
 @pytest.mark.integration
-def test_no_damage_to_the_log_goes_unsaid(node: dict[str, bytes], folder: Path) -> None:
+def test_all_damage_to_the_log_is_reported(node: dict[str, bytes], folder: Path) -> None:
     log = next(name for name in node if name.endswith(".log"))
     store = {name.removeprefix("store/"): content for name, content in node.items() if name.startswith("store/")}
     whole, suspected = contents(lay_out(folder / "store", store))
@@ -235,7 +235,7 @@ def test_a_real_node_with_a_damaged_marker_starts_and_says_so(node: dict[str, by
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_a_real_node_refuses_with_one_line(node: dict[str, bytes], tmp_path: Path) -> None:
+def test_a_real_node_refuses_to_start_with_a_one_line_error(node: dict[str, bytes], tmp_path: Path) -> None:
     flipped = bytes([node["identity.json"][0] ^ 1]) + node["identity.json"][1:]
     done = run_cli("start", "--data", str(lay_out(tmp_path / "n1", {**node, "identity.json": flipped})))
     message = done.stderr.decode()
@@ -305,7 +305,7 @@ def only(store: dict[str, bytes], part: str) -> str:
 
 
 @pytest.mark.extended
-def test_the_undamaged_store_is_whole_and_nothing_is_suspected(store: dict[str, bytes], folder: Path) -> None:
+def test_an_undamaged_store_is_complete_and_reports_no_damage(store: dict[str, bytes], folder: Path) -> None:
     outcome, report, _ = judge(lay_out(folder / "n1", store))
     assert (outcome, report) == ("whole", OpenReport(fresh=False, clean=False, may_have_lost_writes=False))
     assert len([name for name in store if name.endswith(".sst")]) == 6
@@ -326,7 +326,7 @@ def test_the_undamaged_store_is_whole_and_nothing_is_suspected(store: dict[str, 
         "rocksdict",
     ],
 )
-def test_no_damage_to_a_file_goes_unsaid(store: dict[str, bytes], folder: Path, part: str) -> None:
+def test_all_damage_to_a_file_is_reported(store: dict[str, bytes], folder: Path, part: str) -> None:
     names = [name for name in store if part in name]
     assert names
     outcomes: dict[str, int] = {}
@@ -341,7 +341,7 @@ def test_no_damage_to_a_file_goes_unsaid(store: dict[str, bytes], folder: Path, 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("part", [".log", "MANIFEST", "CURRENT", ".sst", "engine.state", "engine.high-water-mark"])
-def test_a_file_that_is_gone_is_missed(store: dict[str, bytes], folder: Path, part: str) -> None:
+def test_a_missing_file_is_detected(store: dict[str, bytes], folder: Path, part: str) -> None:
     name = only(store, part)
     outcome = check(lay_out(folder / "n1", {key: value for key, value in store.items() if key != name}), name)
     assert outcome == {".log": "missing", "engine.state": "whole", "engine.high-water-mark": "whole"}.get(
@@ -351,7 +351,9 @@ def test_a_file_that_is_gone_is_missed(store: dict[str, bytes], folder: Path, pa
 
 @pytest.mark.slow
 @pytest.mark.parametrize("part", ["engine.state", "engine.high-water-mark"])
-def test_without_its_witnesses_a_store_is_suspected(store: dict[str, bytes], folder: Path, part: str) -> None:
+def test_a_store_without_its_marker_files_is_treated_as_suspect(
+    store: dict[str, bytes], folder: Path, part: str
+) -> None:
     name = only(store, part)
     for what, content in damaged(store[name], STORE_TRIED_MAX):
         _, report, _ = judge(lay_out(folder / "n1", {**store, name: content}))
@@ -359,7 +361,7 @@ def test_without_its_witnesses_a_store_is_suspected(store: dict[str, bytes], fol
 
 
 @pytest.mark.extended
-def test_a_log_without_a_manifest_is_not_taken_for_a_new_store(store: dict[str, bytes], folder: Path) -> None:
+def test_a_log_without_a_manifest_is_not_mistaken_for_a_new_store(store: dict[str, bytes], folder: Path) -> None:
     """Before its first table is written, a store is nothing but its log."""
     log, current = only(store, ".log"), only(store, "CURRENT")
     bare = {name: content for name, content in store.items() if ".sst" not in name and name != current}
@@ -380,7 +382,7 @@ def records(content: bytes) -> list[int]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("part", [".log", "MANIFEST"])
-def test_no_header_of_a_record_keeps_the_start_from_ending_or_hides_the_rest(
+def test_no_damaged_record_header_hangs_the_start_or_hides_later_records(
     store: dict[str, bytes], folder: Path, part: str
 ) -> None:
     """RocksDB's reader runs for ever on some types: hence a process of its own, and a limit on its time. A length that
@@ -402,8 +404,9 @@ def test_no_header_of_a_record_keeps_the_start_from_ending_or_hides_the_rest(
 
 
 @pytest.mark.slow
-def test_an_unfinished_last_write_is_nothing_to_be_told_of(store: dict[str, bytes], folder: Path) -> None:
-    """A process that dies in the middle of a write has not said that it was done, so the reach is the one before."""
+def test_an_unfinished_last_write_is_not_reported_as_damage(store: dict[str, bytes], folder: Path) -> None:
+    """A process that dies during a write has not acknowledged it, so the high-water mark is that of the previous
+    write."""
     log = only(store, ".log")
     *_, last = records(store[log])
     for end in offsets(len(store[log]) - last, STORE_TRIED_MAX):
@@ -422,7 +425,7 @@ def test_an_unfinished_last_write_is_nothing_to_be_told_of(store: dict[str, byte
 
 @pytest.mark.extended
 def test_the_reach_follows_the_write(folder: Path) -> None:
-    """Were it the other way round, a process that is killed between the two would have claimed what is not there."""
+    """In the other order, a process killed between the two steps would have claimed a write that is missing."""
     engine = RocksDbEngine(folder / "n1", lambda callback: None)
     commit = engine._commit
     seen: list[int] = []
@@ -449,7 +452,9 @@ def test_the_reach_follows_the_write(folder: Path) -> None:
 
 
 @pytest.mark.extended
-def test_tables_that_nobody_knows_yet_are_nothing_to_be_told_of(store: dict[str, bytes], folder: Path) -> None:
+def test_tables_that_the_manifest_does_not_list_yet_are_not_reported_as_damage(
+    store: dict[str, bytes], folder: Path
+) -> None:
     """A process that dies while it writes or merges tables leaves some that its manifest does not mention."""
     finished = {**store, "rocksdb/000099.sst": store[only(store, ".sst")]}
     outcome, report, _ = judge(lay_out(folder / "n1", finished))
@@ -459,7 +464,7 @@ def test_tables_that_nobody_knows_yet_are_nothing_to_be_told_of(store: dict[str,
 @pytest.mark.slow
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(sizes=st.lists(st.integers(0, 3 * BLOCK_BYTES) | st.integers(BLOCK_BYTES - 120, BLOCK_BYTES), max_size=12))
-def test_a_whole_log_of_many_blocks_is_not_touched(folder: Path, sizes: list[int]) -> None:
+def test_an_intact_log_of_many_blocks_is_left_unchanged(folder: Path, sizes: list[int]) -> None:
     path = lay_out(folder / "n1", {})
     engine = RocksDbEngine(path, lambda callback: None)
     for size in sizes:

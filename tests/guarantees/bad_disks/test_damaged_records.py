@@ -27,7 +27,7 @@ MASKS = (0x01, 0x80, 0xFF)
 
 
 def spoiled(stored: bytes) -> Iterator[bytes]:
-    """`stored` with each byte changed in a few ways, and cut off everywhere."""
+    """Yield `stored` with each byte changed in a few ways, and truncated at every offset."""
     for index in range(len(stored)):
         for mask in MASKS:
             yield stored[:index] + bytes([stored[index] ^ mask]) + stored[index + 1 :]
@@ -38,7 +38,7 @@ def place_of(cluster: SmallCluster, number: int, space: Space) -> tuple[Space, b
     return next(place for place in cluster.engines[number].data if place[0] == space)
 
 
-def test_no_damage_to_a_record_is_ever_answered() -> None:
+def test_a_damaged_record_is_never_returned() -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"k", VALUE)
     cluster.world.run(100)
@@ -77,7 +77,7 @@ def test_one_exchange_repairs_a_damaged_record(offset: int, cut: bool) -> None:
     assert len(set(cluster.bodies(b"k"))) == 1
 
 
-def test_no_damage_to_a_hint_brings_a_wrong_value_home() -> None:
+def test_a_damaged_hint_never_delivers_a_wrong_value() -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.kill(3)
     assert isinstance(cluster.put(1, b"k", VALUE), PutResult)
@@ -93,7 +93,7 @@ def test_no_damage_to_a_hint_brings_a_wrong_value_home() -> None:
 
 
 @pytest.mark.slow
-def test_a_node_with_a_damaged_document_starts_as_it_was_or_says_why_it_does_not() -> None:
+def test_a_node_with_a_damaged_document_starts_unchanged_or_explains_why_it_cannot() -> None:
     cluster = SmallCluster(options=OPTIONS)
     configure(cluster, ttl="777")
     ring = cluster.nodes[1].ring()
@@ -157,7 +157,7 @@ KEYS = [b"k%d" % index for index in range(12)]
 
 
 def trees_are_exact(cluster: SmallCluster) -> bool:
-    """Do all trees equal those that are made anew from what is stored?"""
+    """Return whether all trees equal those rebuilt from the stored records."""
     for node in cluster.nodes.values():
         trees = node.storage.trees
         partitions = range(cluster.ring.partitions)
@@ -170,7 +170,7 @@ def trees_are_exact(cluster: SmallCluster) -> bool:
 
 
 @pytest.mark.parametrize("bad", [b"", b"\x01", bytes(40), b"\xff" * 200])
-def test_a_bad_object_among_many_is_passed_over_and_repaired(bad: bytes) -> None:
+def test_one_damaged_object_among_many_is_skipped_and_repaired(bad: bytes) -> None:
     cluster = SmallCluster(options=OPTIONS)
     for key in KEYS:
         deleted(cluster, key)
@@ -195,9 +195,7 @@ def test_a_bad_object_among_many_is_passed_over_and_repaired(bad: bytes) -> None
 @pytest.mark.parametrize(
     "after_ms", [0, 1, 2, 3, 100, QUIET_MS - 1, QUIET_MS, QUIET_MS + 1, QUIET_MS + 2, QUIET_MS + 3]
 )
-def test_a_node_killed_in_the_midst_of_a_collection_is_exact_again_and_it_is_finished(
-    victim: int, after_ms: float
-) -> None:
+def test_a_node_killed_during_tombstone_collection_recovers_and_finishes_it(victim: int, after_ms: float) -> None:
     cluster = SmallCluster(options=OPTIONS)
     for key in KEYS:
         deleted(cluster, key)
@@ -223,8 +221,8 @@ def test_a_node_killed_in_the_midst_of_a_collection_is_exact_again_and_it_is_fin
     assert all(cluster.values(write_replicas[victim], key, r=3) == [] for key in KEYS)
 
 
-def test_a_sweep_leaves_the_loop_to_others() -> None:
-    """Between any two of its steps everything else has its turn, however much there is to look through."""
+def test_a_sweep_yields_the_event_loop() -> None:
+    """Other work runs between any two steps of the sweep, however much data it has to scan."""
     cluster = SmallCluster(size=1, options=OPTIONS)
     for index in range(2 * SCAN_CHUNK_RECORDS + 7):
         cluster.put(1, b"%d" % index, b"v")

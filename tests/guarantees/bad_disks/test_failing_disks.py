@@ -78,7 +78,7 @@ def test_a_node_with_a_failed_disk_is_fenced_and_others_take_the_writes(
     assert report_of(cluster, 1, asked=1)["state"] == "fenced"
 
 
-def test_what_could_not_be_stored_was_not_acknowledged() -> None:
+def test_a_write_that_could_not_be_stored_is_not_acknowledged() -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.engines[1].failure = StorageError(ERRORS[0])
     cluster.kill(3)
@@ -137,7 +137,7 @@ class BootstrapEngine(DictEngine):
 
 
 def with_room(cluster: SmallCluster, number: int, room: int) -> BootstrapEngine:
-    """Put the node's data on a disk that takes so many more writes."""
+    """Put the node's data on a disk that accepts only this many more writes."""
     engine = BootstrapEngine(cluster.ports[number])
     engine._data = cluster.engines[number].data
     engine.report = cluster.engines[number].report
@@ -147,7 +147,7 @@ def with_room(cluster: SmallCluster, number: int, room: int) -> BootstrapEngine:
 
 
 @pytest.mark.parametrize("room", range(6))
-def test_a_node_whose_disk_fills_up_at_its_birth_never_forgets_its_cluster(room: int) -> None:
+def test_a_node_whose_disk_fills_up_at_its_first_start_never_forgets_its_cluster(room: int) -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.wipe(1)
     engine = with_room(cluster, 1, room)
@@ -167,7 +167,7 @@ def test_a_node_whose_disk_fills_up_at_its_birth_never_forgets_its_cluster(room:
     assert cluster.values(1, b"k", r=3) == []
 
 
-def test_a_change_of_properties_that_does_not_fit_is_not_confirmed_and_the_old_ones_stay() -> None:
+def test_a_property_change_that_does_not_fit_on_disk_is_not_confirmed() -> None:
     cluster = SmallCluster(options=OPTIONS)
     result = cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"ttl": "7"}, reply))
     assert isinstance(result, Admin)
@@ -252,7 +252,7 @@ def test_a_file_system_that_has_become_read_only_is_noticed(tmp_path: Path, monk
         presence.check()
 
 
-def test_a_node_without_its_directory_takes_no_writes() -> None:
+def test_a_node_without_its_directory_accepts_no_writes() -> None:
     cluster = SmallCluster()
     engine = cluster.engines[1]
 

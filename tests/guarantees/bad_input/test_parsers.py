@@ -153,7 +153,7 @@ OPENINGS = {"list": b"\x91", "map": b"\x81\x01", "[": b"[", "{": b'{"a":', "{[":
 
 
 def parse(name: str, data: bytes) -> None:
-    """Give `data` to the parser; only what it may raise is passed over."""
+    """Give `data` to the parser, and ignore only the errors that it is allowed to raise."""
     parser = PARSERS[name]
     with contextlib.suppress(*parser.refuses):
         parser.parse(data)
@@ -161,7 +161,7 @@ def parse(name: str, data: bytes) -> None:
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("name", PARSERS)
-def test_what_is_valid_is_read(name: str) -> None:
+def test_valid_input_is_parsed(name: str) -> None:
     parser = PARSERS[name]
     parser.parse(parser.valid)
     assert parser.seal(parser.plain(parser.valid)) == parser.valid
@@ -190,7 +190,7 @@ CLAIMS = (
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("name", list(PARSERS))
-def test_no_length_is_believed_before_what_it_announces_is_there(name: str) -> None:
+def test_a_declared_length_allocates_nothing_before_its_data_arrives(name: str) -> None:
     parser = PARSERS[name]
     whole = parser.plain(parser.valid)
     claims = [claim + bytes(100) for claim in CLAIMS]
@@ -208,7 +208,7 @@ def test_no_length_is_believed_before_what_it_announces_is_there(name: str) -> N
 
 
 @pytest.mark.parametrize(("name", "opening"), [(name, opening) for name in PARSERS for opening in OPENINGS])
-def test_no_nesting_is_too_deep_to_be_refused(name: str, opening: str) -> None:
+def test_nesting_of_any_depth_is_refused_cleanly(name: str, opening: str) -> None:
     parser = PARSERS[name]
     body = parser.plain(parser.valid)
     deep = OPENINGS[opening] * NESTED
@@ -226,7 +226,7 @@ def _with_a_field_more(body: bytes) -> bytes:
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("digits", [20, 4_000, 100_000])
-def test_no_number_is_too_long_to_be_refused(digits: int) -> None:
+def test_numbers_of_any_length_are_refused_cleanly(digits: int) -> None:
     number = "9" * digits
     session = Session()
     for arguments in (
@@ -248,7 +248,7 @@ def test_no_number_is_too_long_to_be_refused(digits: int) -> None:
 @pytest.mark.extended
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(data=st.data())
-def test_a_cluster_file_is_read_or_refused_by_its_name(tmp_path: Path, data: st.DataObject) -> None:
+def test_a_cluster_file_is_parsed_or_refused_with_its_path(tmp_path: Path, data: st.DataObject) -> None:
     path = tmp_path / "cluster.json"
     cluster = found_cluster(
         "c" * 32, list(MEMBERS.values()), NodeConfiguration(partitions=8, engine="rocksdb", secret="5" * 64)
@@ -265,7 +265,7 @@ def test_a_cluster_file_is_read_or_refused_by_its_name(tmp_path: Path, data: st.
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("opening", [b"[", b'{"a":', b'{"format":1,"ring":['])
-def test_a_cluster_file_nested_without_end_is_refused(tmp_path: Path, opening: bytes) -> None:
+def test_an_endlessly_nested_cluster_file_is_refused(tmp_path: Path, opening: bytes) -> None:
     path = tmp_path / "cluster.json"
     path.write_bytes(opening * 100_000)
     with pytest.raises(StartupError, match="is damaged"):
@@ -287,7 +287,7 @@ def test_a_ring_in_a_cluster_file_that_cannot_be_read_is_refused(rest: bytes) ->
 # --- Connections that have not authenticated get little memory and little time.
 
 
-def test_clients_that_have_not_authenticated_have_16_kib_kept_and_not_for_long() -> None:
+def test_unauthenticated_clients_get_a_16_kib_buffer_and_a_time_limit() -> None:
     sessions: list[Session] = [Session(password="secret") for _ in range(50)]
     claim = b"*2\r\n$4\r\nAUTH\r\n$16000\r\n"
     tracemalloc.start()
@@ -309,7 +309,7 @@ def test_clients_that_have_not_authenticated_have_16_kib_kept_and_not_for_long()
         assert session.transport.aborted, "a slow loris is closed, although it goes on sending"
 
 
-def test_a_client_that_has_authenticated_is_closed_if_its_command_does_not_come_on() -> None:
+def test_an_authenticated_client_is_disconnected_if_its_command_stalls() -> None:
     session = Session(password="secret")
     session.call("AUTH", "secret")
     session.receive(b"*2\r\n$3\r\nSET\r\n$60000000\r\n")
@@ -320,7 +320,7 @@ def test_a_client_that_has_authenticated_is_closed_if_its_command_does_not_come_
     assert session.transport.aborted
 
 
-def test_peers_that_have_not_proved_themselves_have_16_kib_kept_and_not_for_long() -> None:
+def test_unauthenticated_peers_get_a_16_kib_buffer_and_a_time_limit() -> None:
     endpoints = [Endpoint() for _ in range(50)]
     tracemalloc.start()
     try:
@@ -343,7 +343,7 @@ def test_peers_that_have_not_proved_themselves_have_16_kib_kept_and_not_for_long
 
 @contextlib.contextmanager
 def strangers(address: str, count: int, says: bytes) -> Iterator[list[socket.socket]]:
-    """So many connections, each of which has said this; closed at the end."""
+    """Open this many connections, send these bytes on each, and close them at the end."""
     host, port = address.rsplit(":", 1)
     with contextlib.ExitStack() as stack:
         made = [stack.enter_context(socket.create_connection((host, int(port)), timeout=30)) for _ in range(count)]
@@ -355,7 +355,7 @@ def strangers(address: str, count: int, says: bytes) -> Iterator[list[socket.soc
 
 @pytest.mark.slow
 @pytest.mark.integration
-def test_a_real_node_takes_no_memory_for_what_strangers_announce(make_cluster: MakeCluster) -> None:
+def test_a_real_node_allocates_nothing_for_lengths_that_strangers_declare(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(nodes=1, password="open sesame")
     node, member = cluster.node(1), cluster.members[0]
     announced = {
@@ -379,7 +379,7 @@ def test_a_real_node_takes_no_memory_for_what_strangers_announce(make_cluster: M
 
 @pytest.mark.slow
 @pytest.mark.integration
-def test_a_real_node_closes_whoever_says_nothing_sensible_in_time(make_cluster: MakeCluster) -> None:
+def test_a_real_node_closes_connections_that_send_no_valid_request_in_time(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(nodes=1, password="open sesame")
     member = cluster.members[0]
     with (
@@ -400,7 +400,7 @@ NO_RECORD = b"\x92\x80\x90\xff"
 BAD_KEYS = [b"", b"\x00", b"\x00\x01", b"\x00\x01\x01", b"\xff\xff\x01bk", b"\x00\x01\x00k"]
 
 
-def test_a_hint_that_no_home_could_take_is_refused() -> None:
+def test_a_hint_that_no_replica_could_accept_is_refused() -> None:
     cluster = SmallCluster(size=4)
     node = cluster.nodes[1]
     for key, body in product(BAD_KEYS, [GOOD, NO_RECORD, b""]):
@@ -411,7 +411,7 @@ def test_a_hint_that_no_home_could_take_is_refused() -> None:
 
 
 @pytest.mark.parametrize("key", BAD_KEYS)
-def test_a_stored_hint_without_a_key_holds_up_no_other(key: bytes) -> None:
+def test_a_stored_hint_without_a_key_does_not_block_other_hints(key: bytes) -> None:
     cluster = SmallCluster(size=4)
     cluster.kill(2)
     for number in range(30):
@@ -444,7 +444,7 @@ def greeted(epoch: int) -> SmallCluster:
 
 
 @pytest.mark.parametrize("epoch", [EPOCH_MASK, EPOCH_GIVEN_MAX + 1, EPOCH_GIVEN_MAX])
-def test_a_node_that_is_sent_the_highest_epoch_takes_writes_and_starts_again(epoch: int) -> None:
+def test_a_node_that_receives_the_highest_epoch_still_writes_and_restarts(epoch: int) -> None:
     cluster = greeted(epoch)
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
     for _ in range(3):
@@ -462,7 +462,7 @@ def test_a_node_that_is_sent_the_highest_epoch_takes_writes_and_starts_again(epo
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("epoch", [EPOCH_MASK + 1, 2**63])
-def test_what_is_no_epoch_costs_the_connection(epoch: int) -> None:
+def test_an_invalid_epoch_closes_the_connection(epoch: int) -> None:
     cluster = SmallCluster()
     greeting = encode_greeting(Greeting(1_000, {}, [epoch]))
     with pytest.raises(PeerError):

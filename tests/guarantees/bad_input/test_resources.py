@@ -49,7 +49,7 @@ def test_a_value_above_the_limit_is_dropped_as_it_arrives(piece: int) -> None:
     assert session.call("GET", "a") is None, "nothing of a refused command is done"
 
 
-def test_a_changed_limit_holds_for_clients_that_are_connected() -> None:
+def test_a_changed_limit_applies_to_connected_clients() -> None:
     session = Session(value_bytes_max=LIMIT)
     session.server.set_value_bytes_max(2 * LIMIT)
     assert session.call("SET", "k", b"x" * 2 * LIMIT) == b"OK"
@@ -83,7 +83,7 @@ def test_half_sent_commands_of_all_clients_are_bounded_together() -> None:
         assert reply in str(client.replies()[0])
 
 
-def test_many_small_arguments_count_as_well() -> None:
+def test_many_small_arguments_count_towards_the_memory_limit() -> None:
     memory = ClientMemory(FakeClock())
     session = Session(memory=memory)
     session.receive(b"*60000\r\n" + b"$1\r\nx\r\n" * 50_000)
@@ -133,7 +133,7 @@ class Clients:
 
 
 @pytest.mark.parametrize("name", ["GET", "KV.GET", "MGET"])
-def test_a_client_begins_only_gets_whose_values_fit(name: str) -> None:
+def test_gets_of_one_client_start_only_while_their_values_fit_in_memory(name: str) -> None:
     clients = Clients(bytes_max=10 * SHARE)
     assert clients.ask("SET", "big", VALUE) == b"OK"
     greedy = clients.connect()
@@ -163,7 +163,7 @@ def test_a_client_that_does_not_read_leaves_room_for_others() -> None:
 
 
 def test_values_from_another_node_are_bounded_when_they_arrive() -> None:
-    """Their size is not known before. The client that asked for too many of them is cut off, and no other."""
+    """The size of the values is not known in advance. Only the client that requested too many is disconnected."""
     clients = Clients(bytes_max=10 * SHARE, size=5)
     keys = [f"k{i}" for i in range(200)]
     node = clients.cluster.nodes[1]
@@ -194,7 +194,7 @@ PLACES = 5
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("password", [None, "sesame"])
-def test_strangers_make_room_for_clients(password: str | None) -> None:
+def test_unauthenticated_connections_are_dropped_to_admit_clients(password: str | None) -> None:
     first = Session(password=password, connections_max=PLACES)
 
     def enter(client: Session) -> Session:
@@ -219,7 +219,7 @@ def test_strangers_make_room_for_clients(password: str | None) -> None:
         assert known[0].transport.aborted, "who gives up its authentication is a stranger again"
 
 
-def test_strangers_make_room_for_http_clients() -> None:
+def test_unauthenticated_connections_are_dropped_to_admit_http_clients() -> None:
     request = b"GET /v1/buckets/carts/keys/alice HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer sesame\r\n\r\n"
 
     async def story(http: http_session.Session) -> None:

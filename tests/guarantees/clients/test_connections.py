@@ -40,7 +40,7 @@ BAD_SEEDS = {
 
 @contextmanager
 def bad_seeds() -> Iterator[dict[str, str]]:
-    """Seeds of every bad kind: address → what an error says about it."""
+    """Return a seed of every bad kind, as a map from its address to the expected text of its error."""
     with ExitStack() as stack, held_port() as unused:
         found = {f"127.0.0.1:{unused}": "refused", "no-such-host.invalid:7401": "no connection"}
         for reply, words in BAD_SEEDS.values():
@@ -102,7 +102,7 @@ def test_if_all_seeds_are_bad_the_error_names_each_with_its_reason(flavour: str)
         asyncio.run(main(bad))
 
 
-def test_what_cannot_pass_is_told_at_once(flavour: str) -> None:
+def test_a_permanent_error_is_raised_immediately(flavour: str) -> None:
     async def main(seeds: list[str]) -> None:
         with pytest.raises(CallerError, match=r"Authentication required.*not the client port"):
             async with connected(flavour, ",".join(seeds), timeout_ms=60_000):
@@ -117,7 +117,7 @@ def test_what_cannot_pass_is_told_at_once(flavour: str) -> None:
 
 @pytest.mark.parametrize("trouble", [b"-UNAVAILABLE 1 of 2 replicas answered\r\n", FULL, CLOSE])
 def test_a_call_outlasts_more_failures_than_there_are_nodes(flavour: str, trouble: object) -> None:
-    """And it is one operation, whatever became of its attempts."""
+    """All attempts belong to one operation, whatever their outcomes."""
     left = 15
 
     def script(arguments: list[bytes]) -> object:
@@ -164,7 +164,7 @@ def test_an_outcome_stays_unknown_however_long_the_call_goes_on(flavour: str) ->
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_a_cluster_that_is_away_for_a_while_is_not_noticed(flavour: str, cluster: RealCluster) -> None:
+def test_clients_ride_out_a_short_outage_of_the_cluster(flavour: str, cluster: RealCluster) -> None:
     async def main() -> None:
         async with connected(flavour, ",".join(cluster.addresses), timeout_ms=60_000) as db:
             bucket = db.bucket("b")
@@ -221,7 +221,7 @@ async def refused(bucket: Any, words: str, kind: type[QuorateError] = Unavailabl
         ("ours", "theirs", "wrong password"),
     ],
 )
-def test_nothing_reaches_the_cluster_that_took_the_addresses(
+def test_no_request_reaches_another_cluster_at_the_same_addresses(
     flavour: str, password: str | None, their_password: str | None, words: str
 ) -> None:
     async def main(ours: FakeCluster) -> None:
@@ -245,7 +245,7 @@ def test_nothing_reaches_the_cluster_that_took_the_addresses(
         asyncio.run(main(ours))
 
 
-def test_one_address_that_was_taken_is_worked_around(flavour: str) -> None:
+def test_clients_avoid_one_address_that_another_cluster_has_taken(flavour: str) -> None:
     async def main(ours: FakeCluster) -> None:
         async with connected(flavour, ours.seeds) as db:
             bucket = db.bucket("b")
@@ -261,7 +261,7 @@ def test_one_address_that_was_taken_is_worked_around(flavour: str) -> None:
 
 
 @pytest.mark.extended
-def test_a_plain_redis_that_took_the_addresses_is_refused_too(flavour: str) -> None:
+def test_a_plain_redis_at_the_same_addresses_is_refused_too(flavour: str) -> None:
     async def main(ours: FakeCluster) -> None:
         async with connected(flavour, ours.seeds) as db:
             await db.bucket("b").put("k", 1)

@@ -66,7 +66,7 @@ def wait_for(children: list[int]) -> None:
 
 
 def add_and_check(bucket: Any, own: str) -> None:
-    """Writes and reads that nobody else makes must give what was written."""
+    """Write and read keys that no other process uses, and check the values."""
     context = bucket.get(own).context
     for number in range(40):
         context = bucket.put(own, [own, number], context)
@@ -101,7 +101,7 @@ def one_after_the_other(address: str) -> None:
 
 
 def while_calls_are_in_flight(address: str) -> None:
-    """Children of a process whose threads are in the midst of calls, and a child of each child."""
+    """Fork while other threads are in the middle of calls, and fork each child again."""
     bucket = quorate.connect(address, timeout_ms=20_000).bucket("busy")
     done = threading.Event()
     failures: list[BaseException] = []
@@ -159,7 +159,7 @@ def asynchronous(address: str) -> None:
 
 
 def pools(address: str) -> None:
-    """What `multiprocessing` makes of a client that is a global, or is handed over."""
+    """Use a client with `multiprocessing`, both as a global and as an argument."""
     global shared
     shared = quorate.connect(address, timeout_ms=20_000).bucket("pool")
     with multiprocessing.get_context("fork").Pool(4) as pool:
@@ -198,8 +198,9 @@ def test_a_pool_of_processes_may_use_a_client_and_cannot_be_sent_one(shared_clus
     assert len(told) == 2 and all("connect in the process that uses it" in line for line in told)
 
 
-def test_copies_of_a_process_do_not_make_the_same_operation_ids() -> None:
-    """Whether `fork` made the copy, which can be noticed, or a snapshot of a virtual machine, which cannot."""
+def test_forked_processes_generate_different_operation_ids() -> None:
+    """This holds for a `fork`, which the client can detect, and for a snapshot of a virtual machine, which it
+    cannot."""
     state = commands._random.getstate()
     ids = [commands.operation_id() for _ in range(10_000)]
     commands._random.setstate(state)

@@ -27,7 +27,7 @@ class Interrupted(BaseException):
 def interrupted(
     call: Callable[[], Any], instruction: int, concerns: Callable[[CodeType], bool], error: type[BaseException]
 ) -> bool:
-    """Make `call`, and raise `error` in place of its instruction of that number; False if it has not so many.
+    """Run `call`, and raise `error` at the instruction with that number. Returns False if the call ends earlier.
 
     Counted are the instructions of functions that `concerns` says yes to.
     """
@@ -106,7 +106,7 @@ def test_connecting_may_be_interrupted_anywhere() -> None:
 
 
 @pytest.mark.extended
-def test_a_call_that_waits_for_its_reply_may_be_interrupted_and_the_handler_may_call_as_well() -> None:
+def test_a_signal_handler_may_interrupt_a_waiting_call_and_use_the_client_itself() -> None:
     main = threading.get_ident()
     found: list[Any] = []
 
@@ -228,7 +228,7 @@ def test_a_task_may_be_cancelled_at_any_time() -> None:
 
 
 @pytest.mark.extended
-def test_a_listing_may_be_left_half_way() -> None:
+def test_a_listing_may_be_abandoned_half_way() -> None:
     async def main(cluster: FakeCluster) -> None:
         async with quorate.aio.connect(cluster.seeds) as db:
             for _ in range(50):

@@ -64,7 +64,7 @@ def test_a_later_tombstone_uncovers_no_expired_elements(conflicts: str, addition
 
 
 @to_single_values
-def test_what_was_written_after_the_expiry_stays(conflicts: str) -> None:
+def test_a_value_written_after_the_expiry_survives(conflicts: str) -> None:
     cluster = merged("SET @ 100 EX 2; wait 50", "INCR @; DEL @; SADD @ a; wait 2500; SADD @ b")
     before = cluster.call(cluster.first, on_numbered_key(0, "SMEMBERS @"))
     convert(cluster, conflicts)
@@ -161,7 +161,9 @@ class SlowWalk(TaggedCluster):
 @pytest.mark.extended
 @to_single_values
 @pytest.mark.parametrize("addition", ["INCRBY @ 5", adding("SADD", "old", 200)], ids=["counter", "large set"])
-def test_a_sibling_that_is_put_after_the_walk_uncovers_no_expired_elements(conflicts: str, addition: str) -> None:
+def test_a_sibling_written_after_the_conversion_scan_uncovers_no_expired_elements(
+    conflicts: str, addition: str
+) -> None:
     cluster = SlowWalk()
     for number in range(20):
         cluster.call(cluster.first, f"SET b:other{number} 1")
@@ -184,7 +186,7 @@ def test_a_sibling_that_is_put_after_the_walk_uncovers_no_expired_elements(confl
 
 
 @pytest.mark.slow
-def test_a_slow_walk_ends_although_the_pages_that_it_has_read_are_gone() -> None:
+def test_a_slow_conversion_scan_finishes_although_its_pages_are_gone() -> None:
     cluster = SlowWalk()
     _, before = partly_expired("SADD", 3_000, 200, cluster)
     cluster.slow = cluster.second
@@ -225,7 +227,7 @@ def test_a_restored_collection_has_exactly_its_live_members(
 
 @to_single_values
 @pytest.mark.parametrize("expired", [3, 200])
-def test_a_merge_spares_members_whose_lifetime_the_backup_has_missed(conflicts: str, expired: int) -> None:
+def test_a_merge_keeps_members_whose_ttl_change_the_backup_has_missed(conflicts: str, expired: int) -> None:
     cluster, _ = partly_expired("SADD", expired, 2)
     backup = backup_of(cluster)
     record = decode_record(backup[-1][2])
@@ -278,7 +280,7 @@ def test_a_merge_revives_no_members_that_have_expired_in_the_cluster_too(members
 
 @pytest.mark.extended
 @pytest.mark.parametrize("members", [3, 200])
-def test_a_merge_waits_for_a_replica_that_may_know_a_longer_lifetime(members: int) -> None:
+def test_a_merge_waits_for_a_replica_that_may_have_a_longer_ttl(members: int) -> None:
     backup, target = backup_and_earlier_state(members)
     target.part(target.second, target.fallback)
     assert target.call(target.second, on_numbered_key(0, "PERSIST @")) == 1
@@ -373,7 +375,7 @@ def after_writes_apart(properties: list[str], steps: list[tuple[int, str]]) -> T
 
 @pytest.mark.extended
 @to_single_values
-def test_an_outranked_lifetime_does_not_return(conflicts: str) -> None:
+def test_an_overridden_ttl_does_not_return(conflicts: str) -> None:
     steps = [(0, "SET @ 1 EX 6000; INCR @"), (2, "SET @ 10 EX 80"), (1, "SET @ 100")]
     cluster = after_writes_apart(["ttl=200"], steps)
     before = shown(cluster, "PEXPIRETIME @")

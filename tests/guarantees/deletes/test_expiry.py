@@ -25,7 +25,7 @@ from tests.unit.small_cluster import SmallCluster
 
 
 def dots(cluster: SmallCluster) -> Iterator[Dot]:
-    """Of everything that any node ever coordinated and still remembers."""
+    """Return the dots of all writes that any node has coordinated and still remembers."""
     for number in cluster.nodes:
         for body in held(cluster, number).values():
             record = decode_record(body)
@@ -43,7 +43,7 @@ def listed(cluster: SmallCluster, node: int) -> list[bytes]:
 
 
 @pytest.mark.extended
-def test_a_replica_that_missed_the_collection_gives_back_nothing_that_can_be_read() -> None:
+def test_a_replica_that_missed_tombstone_collection_returns_no_expired_value() -> None:
     cluster = SmallCluster(options=OPTIONS)
     assert isinstance(cluster.put(1, b"k", b"short", ttl_ms=1_000), PutResult)
     write_replicas = cluster.preference_list(b"k")[0]
@@ -69,7 +69,7 @@ def test_a_replica_that_missed_the_collection_gives_back_nothing_that_can_be_rea
     assert epochs(cluster) == ceilings, "no version was minted"
 
 
-def test_what_an_expired_value_had_overwritten_stays_overwritten() -> None:
+def test_a_value_overwritten_by_an_expired_one_stays_overwritten() -> None:
     """A replica missed the value with the lifetime, and still holds the one before it, which has none."""
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = cluster.preference_list(b"k")[0]
@@ -93,7 +93,7 @@ def test_what_an_expired_value_had_overwritten_stays_overwritten() -> None:
         assert cluster.values(number, b"k", r=3) == []
 
 
-def test_an_expired_value_is_hidden_by_the_clock_of_the_node_that_is_asked() -> None:
+def test_expiry_follows_the_clock_of_the_node_that_answers() -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"k", b"short", ttl_ms=1_000)
     cluster.world.run(900)
@@ -105,7 +105,7 @@ def test_an_expired_value_is_hidden_by_the_clock_of_the_node_that_is_asked() -> 
     assert cluster.values(1, b"k") == [b"short"], "by another clock it has not expired yet"
 
 
-def test_a_listing_goes_by_the_clock_of_the_node_that_is_asked_even_if_it_holds_nothing_itself() -> None:
+def test_a_listing_uses_the_answering_nodes_clock_even_if_that_node_holds_no_replica() -> None:
     cluster = SmallCluster(size=4, options=OPTIONS)
     cluster.put(1, b"k", b"short", ttl_ms=1_000)
     write_replicas, (outsider, *_) = cluster.preference_list(b"k")
@@ -131,7 +131,7 @@ def with_a_slow_clock(conflicts: str) -> TaggedCluster:
 
 
 @every_kind
-def test_a_change_that_was_delayed_beyond_its_expiry_ends_the_key(conflicts: str) -> None:
+def test_a_change_delayed_beyond_its_expiry_expires_the_key(conflicts: str) -> None:
     cluster = with_a_slow_clock(conflicts)
     for key, written in enumerate(["SET @ v", "SET @ 1; INCR @", "INCR @", "SADD @ a"]):
         cluster.call(cluster.first, on_numbered_key(key, f"wait 2000; {written}"))
@@ -145,7 +145,7 @@ def test_a_change_that_was_delayed_beyond_its_expiry_ends_the_key(conflicts: str
 
 @pytest.mark.extended
 @every_kind
-def test_a_time_in_the_past_ends_the_key_immediately(conflicts: str) -> None:
+def test_an_expiry_in_the_past_removes_the_key_immediately(conflicts: str) -> None:
     cluster = with_a_slow_clock(conflicts)
     first, second = cluster.first, cluster.second
     deduplication = ["SET @ w PXAT 1", "SET @ w GET EXAT 1", "GETEX @ PXAT 1"]

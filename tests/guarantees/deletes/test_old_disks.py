@@ -60,7 +60,7 @@ def check_gone(cluster: MembershipCluster) -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize("machine_restarts", [False, True])
 @pytest.mark.parametrize("alone_ms", [0, HESITATION_MS + 100])
-def test_a_founder_brings_nothing_back(machine_restarts: bool, alone_ms: float) -> None:
+def test_a_founder_with_an_old_disk_revives_no_deleted_value(machine_restarts: bool, alone_ms: float) -> None:
     cluster = founder_set_back(machine_restarts)
     if alone_ms:
         cluster.cut(1, 2)
@@ -72,7 +72,7 @@ def test_a_founder_brings_nothing_back(machine_restarts: bool, alone_ms: float) 
 
 
 @pytest.mark.extended
-def test_a_founder_that_crashes_before_it_has_the_newest_ring_brings_nothing_back() -> None:
+def test_a_founder_that_crashes_before_it_has_the_newest_ring_revives_no_deleted_value() -> None:
     cluster = founder_set_back(machine_restarts=False)
     transmit = cluster.transmit
 
@@ -96,9 +96,9 @@ def test_a_founder_that_crashes_before_it_has_the_newest_ring_brings_nothing_bac
 
 
 @pytest.mark.parametrize("alone_ms", [500, QUIET_MS + 1_000])
-def test_what_a_founder_collects_alone_does_not_hide_what_it_has_missed(alone_ms: float) -> None:
-    """The value was deleted and collected before the others joined. Set back to before that, the founder collects other
-    keys of the same partition, or is about to."""
+def test_a_founders_own_collection_does_not_hide_the_collections_that_it_missed(alone_ms: float) -> None:
+    """The value was deleted and collected before the others joined. Restored to an earlier state, the founder collects
+    other keys of the same partition, or is about to."""
     cluster = MembershipCluster(1, anti_entropy=True, options=QUICK_COLLECTION)
     assert isinstance(cluster.put(1, KEY, b"v"), PutResult)
     for key in KEYS:
@@ -129,7 +129,7 @@ def place_of(cluster: MembershipCluster, key: bytes) -> int:
 
 
 @pytest.mark.extended
-def test_a_snapshot_from_when_the_bucket_had_one_replica_brings_nothing_back() -> None:
+def test_a_snapshot_from_when_the_bucket_had_one_replica_revives_no_deleted_value() -> None:
     cluster = MembershipCluster(3, anti_entropy=True, options=QUICK_COLLECTION)
 
     def set_bucket(**properties: Any) -> None:
@@ -173,7 +173,7 @@ def delete_half_and_collect(cluster: SmallCluster) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
-def test_a_resumed_machine_brings_nothing_back(size: int) -> None:
+def test_a_resumed_machine_revives_no_deleted_value(size: int) -> None:
     cluster = stocked(size)
     number = cluster.preference_list(COLLECTED[0])[0][2]
     snapshot = Snapshot(cluster, number)
@@ -196,7 +196,8 @@ def test_a_resumed_machine_brings_nothing_back(size: int) -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize("answer_after_ms", [0, 7_000])
 def test_a_read_that_resumes_with_its_machine_repairs_no_replica_with_a_deleted_value(answer_after_ms: int) -> None:
-    """It is in the machine's memory: it has read the old copy, and asks another replica when the first is silent."""
+    """The read is in the machine's memory: it has read the old copy, and asks another replica when the first is
+    silent."""
     cluster = stocked()
     key = COLLECTED[0]
     cluster.muted = {1, 2}
@@ -270,7 +271,7 @@ def removed(way: str) -> tuple[MembershipCluster, dict[str, Store]]:
 
 
 def shake_hands(cluster: MembershipCluster, host: int) -> HandshakeRefused:
-    """The removed node dials a member, as the ring of its store says; what it is told."""
+    """Let the removed node dial a member from its stored ring, and return the answer."""
     sides = {}
     for number, role in ((REMOVED, Role.DIALER), (host, Role.ACCEPTOR)):
         ring = cluster.nodes[number].ring()
@@ -331,9 +332,9 @@ def test_a_node_that_has_left_is_refused_and_the_ring_stays(store: str) -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize("store", ["a snapshot", "its last store"])
 @pytest.mark.parametrize("way", list(WAYS))
-def test_a_removed_node_that_returns_hands_over_and_ends(way: str, store: str) -> None:
-    """If it left, and is back soon, it may have been killed with hints in its store. If it was removed while it was
-    down, it may hold more than that, whenever it comes back. What it brings of old is known to be old."""
+def test_a_removed_node_that_returns_hands_over_its_data_and_exits(way: str, store: str) -> None:
+    """A node that left and returns soon may have been killed with hints in its store. One that was removed while it was
+    down may hold more, whenever it returns. Its outdated values are recognised as outdated."""
     cluster, stores = removed(way)
     members = cluster.running()
     ring, before = cluster.ring_now(), values(cluster)

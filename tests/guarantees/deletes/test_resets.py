@@ -93,7 +93,7 @@ def test_a_context_removes_what_was_read_or_is_refused(end: int, first_left: int
     assert cluster.call(cluster.second, "PFCOUNT b:{k}") == estimate_of(first_left, end)
 
 
-def test_the_log_and_older_sketches_go_when_no_reset_can_be_under_way() -> None:
+def test_the_log_and_older_sketches_are_dropped_once_no_reset_can_be_in_flight() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, add(0, 5))
     cluster.on_both_sides("PING", f"{add(5, 10)}; {add(10, 3_000)}")
@@ -119,7 +119,7 @@ def test_a_context_is_refused_if_a_later_sketch_includes_the_one_that_was_read(m
 
 
 @pytest.mark.slow
-def test_a_context_removes_what_was_read_beside_many_expired_sketches() -> None:
+def test_a_context_removes_the_elements_that_were_read_beside_many_expired_sketches() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, "PFADD b:{k} a; PEXPIRE b:{k} 2; wait 4; " * CONTEXT_SUMS_MAX + add(0, 50))
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()

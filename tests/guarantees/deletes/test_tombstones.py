@@ -59,7 +59,7 @@ def slow_third(cluster: SmallCluster) -> list[int]:
     return write_replicas
 
 
-def test_while_one_lags_nothing_is_reaped_and_repair_brings_the_tombstone_to_it() -> None:
+def test_no_tombstone_is_collected_until_repair_has_brought_it_to_a_lagging_replica() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = slow_third(cluster)
     before = cluster.bodies(b"k")
@@ -73,7 +73,7 @@ def test_while_one_lags_nothing_is_reaped_and_repair_brings_the_tombstone_to_it(
     assert gone(cluster)
 
 
-def test_a_read_repair_that_left_before_the_proof_is_dropped_after_the_removal() -> None:
+def test_a_read_repair_sent_before_the_confirmation_is_dropped_after_the_removal() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = slow_third(cluster)
     place = next(place for place in cluster.engines[write_replicas[2]].data if place[0] == Space.DATA)
@@ -99,8 +99,8 @@ def test_a_read_repair_that_left_before_the_proof_is_dropped_after_the_removal()
 
 @pytest.mark.sources
 @pytest.mark.parametrize(("held_up_ms", "taken"), [(50_000, True), (EXCHANGE_RECORDS_HELD_MAX_MS + 5_000, False)])
-def test_an_answer_of_an_exchange_that_lay_too_long_is_not_taken_in(held_up_ms: float, taken: bool) -> None:
-    """The asker is too busy to merge what a peer held when it answered; meanwhile that may have been collected."""
+def test_a_long_delayed_reply_of_an_exchange_is_ignored(held_up_ms: float, taken: bool) -> None:
+    """The requesting node is too busy to merge a peer's answer, whose records may be collected in the meantime."""
     cluster = SmallCluster(options=OPTIONS)
     plant(cluster, 2, b"k", record_of(b"v"))
     cluster.world.run(100)
@@ -122,11 +122,11 @@ def test_an_answer_of_an_exchange_that_lay_too_long_is_not_taken_in(held_up_ms: 
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("longest_ms", [2 * REQUEST_TIMEOUT_MAX_MS, COLLECT_TIMEOUT_MS, HINT_TIMEOUT_MS])
-def test_the_quiet_time_is_longer_than_anything_is_under_way(longest_ms: int) -> None:
+def test_the_quiet_period_is_longer_than_any_message_can_be_in_flight(longest_ms: int) -> None:
     assert longest_ms < COLLECT_QUIET_MS
 
 
-def test_a_delete_with_w_1_is_collected_all_the_same_once_all_have_it() -> None:
+def test_a_delete_with_w_1_is_collected_once_all_replicas_have_it() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = cluster.preference_list(b"k")[0]
     cluster.put(write_replicas[0], b"k", b"v")
@@ -153,7 +153,7 @@ def test_a_delete_with_w_1_is_collected_all_the_same_once_all_have_it() -> None:
 
 @pytest.mark.parametrize("days", [0.6, 1.2, 30])
 def test_an_item_deleted_while_a_replica_was_away_does_not_come_back_with_it(days: float) -> None:
-    """The story of the cart."""
+    """This is the shopping cart example."""
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = cluster.preference_list(b"cart")[0]
     cluster.put(write_replicas[0], b"cart", b"milk")
@@ -177,7 +177,7 @@ def test_an_item_deleted_while_a_replica_was_away_does_not_come_back_with_it(day
 
 
 @pytest.mark.extended
-def test_a_replica_from_an_old_snapshot_empties_itself_and_brings_nothing_back() -> None:
+def test_a_replica_from_an_old_snapshot_discards_its_data_and_revives_nothing() -> None:
     cluster = SmallCluster(options=NodeOptions(collect_quiet_ms=OPTIONS.collect_quiet_ms), anti_entropy=True)
     cluster.world.run(61_000)  # Every node gives a sign of life.
     write_replicas = cluster.preference_list(b"k")[0]
@@ -203,8 +203,9 @@ def test_a_replica_from_an_old_snapshot_empties_itself_and_brings_nothing_back()
 # --- A hint holds back the collection of its key. Compare scylladb#23712, scylladb#24415.
 
 
-def test_while_a_hint_waits_anywhere_nothing_of_its_key_is_collected() -> None:
-    """All replicas agree that the key is deleted. One fallback, which cannot reach its home, still keeps the value."""
+def test_a_key_is_not_collected_while_any_node_holds_a_hint_for_it() -> None:
+    """All replicas agree that the key is deleted. One fallback, which cannot reach its replica, still holds the
+    value."""
     cluster = SmallCluster(size=5, options=OPTIONS)
     write_replicas, (fallback, _) = cluster.preference_list(b"k")
     cluster.cut(fallback, write_replicas[2])
@@ -226,7 +227,7 @@ def test_while_a_hint_waits_anywhere_nothing_of_its_key_is_collected() -> None:
 
 
 @pytest.mark.parametrize("status", [Status.FENCED, Status.OVERLOADED, None])
-def test_a_replay_that_failed_is_no_success(status: Status | None) -> None:
+def test_a_failed_hint_delivery_does_not_count_as_delivered(status: Status | None) -> None:
     cluster = SmallCluster()
     cluster.kill(3)
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
@@ -284,8 +285,8 @@ def check_nothing_comes_back(cluster: MembershipCluster) -> None:
 
 
 @pytest.mark.extended
-def test_a_node_that_is_cut_off_while_n_is_lower_brings_nothing_back() -> None:
-    """The change waits for the node that is cut off, so the operator takes it back in the end."""
+def test_a_node_that_is_cut_off_while_n_is_lower_revives_no_deleted_value() -> None:
+    """The change waits for the node that is cut off, so the operator eventually aborts it."""
     cluster = cluster_without_one()
     changes = {"n": "2", "r": "1", "w": "2"}
     configure(cluster, **changes)
@@ -295,7 +296,7 @@ def test_a_node_that_is_cut_off_while_n_is_lower_brings_nothing_back() -> None:
 
 
 @pytest.mark.extended
-def test_a_node_that_is_cut_off_while_a_spare_takes_its_place_brings_nothing_back() -> None:
+def test_a_node_that_is_cut_off_while_a_spare_replaces_it_revives_no_deleted_value() -> None:
     cluster = cluster_without_one()
     cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", "n4"))
@@ -379,7 +380,7 @@ def test_a_put_concurrent_with_the_delete_is_kept_with_the_tombstone() -> None:
 
 
 def test_a_tombstone_that_arrives_after_its_collection_leaves_the_new_value() -> None:
-    """A copy of the tombstone that was under way while all replicas collected theirs, longer than anything can be."""
+    """A copy of the tombstone stays in flight, longer than any real message can, while all replicas collect theirs."""
     cluster = SmallCluster(size=4, options=OPTIONS)
     write_replicas, (fallback, *_) = cluster.preference_list(b"k")
     deleted(cluster)
@@ -435,7 +436,7 @@ class Moving:
         self.cluster.nodes[node].put(request, self.answers.append)
 
     def run_on(self, steps: int) -> int:
-        """Until the data has moved, or for so many steps; how many there were."""
+        """Run until the data has moved, or for this many steps. Returns the number of steps."""
         for count in range(steps):
             if self.ended():
                 return count
@@ -444,7 +445,8 @@ class Moving:
         return steps
 
     def acknowledged(self) -> bool:
-        """What became of the delete. A node that has just started may refuse it; then nothing has happened."""
+        """Return whether the delete was acknowledged. A node that has just started may refuse it, without any
+        effect."""
         while not self.answers:
             self.cluster.world.step()
         answer = self.answers[0]
@@ -452,7 +454,7 @@ class Moving:
         return isinstance(answer, PutResult)
 
     def check(self) -> bool:
-        """Let everything come to its end; was the delete acknowledged?"""
+        """Run everything to its end, and return whether the delete was acknowledged."""
         cluster, acknowledged = self.cluster, self.acknowledged()
         left = [] if acknowledged else [b"v"]
         for number in self.write_replicas * 2:
@@ -543,8 +545,8 @@ def test_a_delete_at_every_step_of_a_transfer_is_not_lost(begin: Callable[[], Mo
 @pytest.mark.slow
 @pytest.mark.sources
 @pytest.mark.parametrize("begin", [being_filled, compared_by_the_one_that_lacks_it, compared_by_the_one_that_has_it])
-def test_a_delete_that_the_receiver_is_not_told_of_is_not_lost(begin: Callable[[], Moving]) -> None:
-    """It is acknowledged by the two others; what was already on its way to the receiver arrives nevertheless."""
+def test_a_delete_that_is_not_sent_to_the_transfers_receiver_is_not_lost(begin: Callable[[], Moving]) -> None:
+    """The two other replicas acknowledge the delete. Data that was already on its way to the receiver still arrives."""
     steps = begin().run_on(STEPS_MAX)
     for step in range(steps + 1):
         moving = begin()

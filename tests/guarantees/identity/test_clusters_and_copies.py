@@ -29,7 +29,7 @@ OTHERS_ID = "d" * 32
 
 
 def another_ring(cluster: MembershipCluster) -> RingValue:
-    """The ring of a cluster whose members have the numbers that ours have, and which is much further on."""
+    """Return the ring of another cluster, with the same member numbers as ours and a much higher version."""
     ours = of_value(cluster.nodes[1].rings.chain.confirmed)
     ring = msgspec.structs.replace(ours.ring, cluster_id=OTHERS_ID, version=500)
     return to_value(msgspec.structs.replace(ours, ring=ring), 0)
@@ -47,7 +47,7 @@ def messages_with(ring: RingValue, cluster: MembershipCluster) -> list[PeerMessa
 
 
 @pytest.mark.parametrize("way", range(4), ids=["told", "to catch up", "to vote upon", "to vote for"])
-def test_no_ring_of_another_cluster_is_taken_over_whoever_brings_it(way: int) -> None:
+def test_a_ring_of_another_cluster_is_never_adopted(way: int) -> None:
     cluster = MembershipCluster(3)
     cluster.stock()
     before = cluster.nodes[1].ring()
@@ -61,7 +61,7 @@ def test_no_ring_of_another_cluster_is_taken_over_whoever_brings_it(way: int) ->
 
 
 def shake_hands(cluster: MembershipCluster, stranger: Identity) -> HandshakeRefused:
-    """The stranger dials n1; what it is told."""
+    """Let the stranger dial n1, and return the answer."""
     ring = cluster.nodes[1].ring()
     members = {member.number: member for member in ring.members}
     own = Identity(ring.cluster_id, 1, cluster.own[1].id, cluster.own[1].name)
@@ -150,7 +150,7 @@ def test_copies_that_were_started_while_production_was_down_are_refused() -> Non
 
 @pytest.mark.extended
 def test_a_node_that_is_restored_from_a_copy_is_let_in() -> None:
-    """Its original is gone, and nobody has met it elsewhere."""
+    """The original is gone, and no member has seen it at another address."""
     production = SmallCluster()
     production.world.run(60_000)
     copy = dict(production.engines[1].data)
@@ -172,7 +172,9 @@ def test_a_node_that_is_restored_from_a_copy_is_let_in() -> None:
         pytest.param(False, id="copied while it was stopped"),
     ],
 )
-def test_a_real_copy_is_refused_with_a_reason_and_the_original_goes_on(cluster: RealCluster, running: bool) -> None:
+def test_a_real_copy_is_refused_with_a_reason_and_the_original_keeps_running(
+    cluster: RealCluster, running: bool
+) -> None:
     directory = cluster.plan.data_path(cluster.members[1])
     copy = directory.with_name("copy")
     if running:

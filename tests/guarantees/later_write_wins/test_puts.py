@@ -62,7 +62,7 @@ def test_the_later_of_two_puts_stays(ahead_ms: int, context: Context | None, lat
 
 
 @pytest.mark.parametrize("ahead_ms", AHEAD_MS)
-def test_a_key_that_is_created_again_after_a_delete_is_there(ahead_ms: int) -> None:
+def test_a_key_can_be_created_again_after_a_delete(ahead_ms: int) -> None:
     cluster = last_write_wins()
     cluster.ports[1].skew_ms = ahead_ms
     cluster.put(1, b"k", b"old", w=3)
@@ -85,7 +85,7 @@ def test_a_key_that_is_created_again_after_a_delete_is_there(ahead_ms: int) -> N
         ("SET b:k newest GET", [b"newest"]),
     ],
 )
-def test_a_command_that_reads_first_replaces_what_was_acknowledged_where_reads_ask_one_replica(
+def test_a_read_modify_write_replaces_acknowledged_values_even_with_r_1(
     line: str, left: list[bytes], known: bool
 ) -> None:
     """The node that executes it has not heard of the latest value, or (`known` false) of the key."""
@@ -99,7 +99,7 @@ def test_a_command_that_reads_first_replaces_what_was_acknowledged_where_reads_a
     assert cluster.values(1, b"k", r=3) == left
 
 
-def test_a_lifetime_is_kept_that_the_executing_node_has_not_heard_of() -> None:
+def test_a_ttl_is_kept_even_if_the_coordinator_has_missed_it() -> None:
     cluster = SmallCluster(defaults=BucketProperties(n=3, r=1, w=2))
     cluster.delay_ms[3] = 40
     assert isinstance(cluster.put(1, b"k", b"new", ttl_ms=100_000), PutResult)
@@ -135,7 +135,7 @@ def test_no_write_that_saw_the_other_is_undone_by_a_skewed_or_strobing_clock(ske
 
 
 @pytest.mark.extended
-def test_one_writer_that_knows_no_contexts_is_never_refused() -> None:
+def test_a_single_writer_without_contexts_is_never_refused() -> None:
     cluster = SmallCluster()
     for index in range(300):
         result = cluster.put(1 + index % 3, b"thermostat", b"%d" % index)
@@ -146,7 +146,7 @@ def test_one_writer_that_knows_no_contexts_is_never_refused() -> None:
 
 @always_writable
 @pytest.mark.parametrize("ahead_ms", [0, -60_000, 60_000])
-def test_a_put_replaces_what_its_coordinator_has_not_heard_of(conflicts: str, ahead_ms: int) -> None:
+def test_a_put_replaces_values_that_its_coordinator_has_missed(conflicts: str, ahead_ms: int) -> None:
     """The first put is on two replicas; the second goes to the third, which the first has not reached yet."""
     cluster = SmallCluster()
     configure(cluster, conflicts=conflicts, strict="true")
@@ -168,9 +168,9 @@ def test_a_put_replaces_what_its_coordinator_has_not_heard_of(conflicts: str, ah
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_second_round_without_a_new_event_is_caught() -> None:
+def test_a_second_round_without_a_new_version_is_caught() -> None:
     with caught("the-second-round-never-makes-a-new-event"):
-        test_a_put_replaces_what_its_coordinator_has_not_heard_of("lww", 60_000)
+        test_a_put_replaces_values_that_its_coordinator_has_missed("lww", 60_000)
 
 
 # --- Compare riak_kv#1648.
@@ -223,7 +223,7 @@ class RandomDelays(SmallCluster):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_something_is_left_of_puts_at_one_moment(seed: int) -> None:
+def test_simultaneous_puts_leave_at_least_one_value(seed: int) -> None:
     cluster = RandomDelays(seed)
     answers: list[Any] = []
     first, second, third = cluster.rng.sample((1, 2, 3), 3)
@@ -243,7 +243,7 @@ def test_something_is_left_of_puts_at_one_moment(seed: int) -> None:
     assert cluster.values(1, b"k", r=3)
 
 
-def test_a_retry_elsewhere_issues_events_of_its_own() -> None:
+def test_a_retry_at_another_node_issues_its_own_versions() -> None:
     cluster = SmallCluster(defaults=BucketProperties(n=3, r=2, w=2, conflicts="lww"))
     assert isinstance(cluster.put(3, b"k", b"one", operation=7), PutResult)
     cluster.world.run(100)
@@ -280,7 +280,7 @@ class Links(SmallCluster):
 
 
 @always_writable
-def test_an_answered_put_is_not_sent_again_for_an_earlier_one(conflicts: str) -> None:
+def test_an_answered_put_is_not_sent_again_for_an_earlier_put(conflicts: str) -> None:
     cluster = Links(defaults=BucketProperties(n=3, r=2, w=2, conflicts=conflicts))
     cluster.put(1, b"k", b"before", w=3)
     cluster.link_ms[1, 2] = 40
@@ -326,14 +326,14 @@ def merge_latest(left: Record, right: Record) -> Record:
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("merge", [merge_siblings, merge_latest])
-def test_every_order_gives_the_same_bytes(merge: Merge) -> None:
+def test_every_merge_order_gives_the_same_bytes(merge: Merge) -> None:
     results = {encode_record(reduce(merge, order)) for order in permutations(records())}
     assert len(results) == 1
 
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("merge", [merge_siblings, merge_latest])
-def test_grouping_and_repetition_do_not_matter(merge: Merge) -> None:
+def test_merges_are_associative_and_idempotent(merge: Merge) -> None:
     for a, b, c in product(records(), repeat=3):
         assert merge(a, merge(b, c)) == merge(merge(a, b), c)
         assert merge(merge(a, b), b) == merge(a, b)
@@ -342,7 +342,7 @@ def test_grouping_and_repetition_do_not_matter(merge: Merge) -> None:
 
 
 def test_even_two_contents_under_one_dot_are_merged_alike_everywhere() -> None:
-    """It cannot happen by the rules. If a disk image is brought back behind our back, replicas must still agree."""
+    """The protocol rules this out. But if a disk image is restored unnoticed, the replicas must still agree."""
     one = written(None, EMPTY_CONTEXT, A, 10)
     other = written(None, EMPTY_CONTEXT, A, 11)
     wider = written(other, EMPTY_CONTEXT, B, 12)

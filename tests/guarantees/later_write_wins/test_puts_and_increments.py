@@ -62,7 +62,7 @@ def test_random_races_fit_a_serial_order(conflicts: str, seed: int) -> None:
         pytest.param(f"{adding('HSET', 'f', 200)}; HINCRBY @ n 8", "HINCRBY @ n 1", 9, id="large"),
     ],
 )
-def test_a_put_and_a_write_that_each_find_the_other_are_ordered(
+def test_a_put_and_a_write_that_each_see_the_other_are_ordered(
     conflicts: str, put: str, left: bytes | None, before: str, write: str, reply: int
 ) -> None:
     cluster = SlowLinks(conflicts)
@@ -106,7 +106,7 @@ def test_an_increment_that_begins_between_the_rounds_of_a_put_counts_from_it(con
 
 @always_writable
 @pytest.mark.parametrize("is_silent", [False, True])
-def test_an_increment_counts_from_a_put_that_it_has_only_missed(conflicts: str, is_silent: bool) -> None:
+def test_an_increment_counts_from_a_put_that_its_coordinator_has_missed(conflicts: str, is_silent: bool) -> None:
     cluster = SlowLinks(conflicts)
     first, third = cluster.first, third_of(cluster)
     cluster.call(first, on_numbered_key(0, "INCRBY @ 8; wait 3"))
@@ -261,7 +261,7 @@ def test_a_missed_write_with_a_fast_clock_may_be_a_later_one(conflicts: str, mis
 
 
 @always_writable
-def test_an_overtaken_put_is_unknown_if_later_increments_continue_the_older_ones(conflicts: str) -> None:
+def test_an_overtaken_put_has_an_unknown_outcome_if_later_increments_continue_older_ones(conflicts: str) -> None:
     cluster, answer = overtaken_put(conflicts, "INCRBY @ 5", "KV.GET @; INCR @")
     assert isinstance(answer, Failure) and answer.kind == "unknown"
     assert shown(cluster, "GET @") == b"106"
@@ -370,7 +370,7 @@ def test_a_delete_of_its_value_overtakes_the_put_and_leaves_older_elements(confl
 
 
 @pytest.mark.parametrize(("write", "left"), [("KV.DEL @ CTX {}", b"1"), ("SET @ 5", b"6")])
-def test_a_put_that_was_replaced_on_its_way_does_not_return(write: str, left: bytes) -> None:
+def test_a_put_that_was_replaced_in_flight_does_not_return(write: str, left: bytes) -> None:
     cluster, answers = SlowLinks("siblings"), []
     first, second, third = cluster.first, cluster.second, third_of(cluster)
     cluster.held = {(first, third): [], (third, second): []}

@@ -41,7 +41,7 @@ def with_a_missed_put(ahead_ms: float) -> SmallCluster:
 
 
 @pytest.mark.parametrize("new", [None, b"new"])
-def test_a_reader_of_the_first_round_replaces_the_second_too(new: bytes | None) -> None:
+def test_a_write_that_read_the_first_round_also_replaces_the_second(new: bytes | None) -> None:
     cluster = with_a_missed_put(ahead_ms=50)
     cluster.delay_ms.update({1: 30, 3: 1})
     put: list[Any] = []
@@ -65,7 +65,7 @@ def test_a_reader_of_the_first_round_replaces_the_second_too(new: bytes | None) 
     assert [cluster.values(node, b"k", r=3) for node in (1, 2, 3)] == [[new] if new else []] * 3
 
 
-def test_a_reader_of_two_puts_at_one_moment_can_delete_both() -> None:
+def test_a_reader_of_two_simultaneous_puts_can_delete_both() -> None:
     cluster = SmallCluster()
     cluster.delay_ms[3] = 20
     answers: list[Any] = []
@@ -82,7 +82,7 @@ def test_a_reader_of_two_puts_at_one_moment_can_delete_both() -> None:
     assert [cluster.values(node, b"k", r=3) for node in (1, 2, 3)] == [[]] * 3
 
 
-def test_of_two_puts_at_one_moment_through_one_node_one_is_left() -> None:
+def test_two_simultaneous_puts_through_one_node_leave_one_value() -> None:
     """Both hear of `old` in their first round."""
     cluster = with_a_missed_put(ahead_ms=50)
     answers: list[Any] = []
@@ -174,7 +174,7 @@ def stored(cluster: SlowLinks, node: int) -> list[Sibling]:
     return record_at(cluster, node, b"{k}").siblings
 
 
-def test_a_hidden_second_round_counts_as_replaced_for_a_repeat() -> None:
+def test_a_hidden_second_round_counts_as_replaced_for_a_retry() -> None:
     cluster = SlowLinks("siblings")
     setter = cross_an_append(cluster)
     cluster.call(setter, "KV.PUT b:{k} v OP 7")
@@ -236,7 +236,7 @@ class Race:
 @pytest.mark.slow
 @always_writable
 @pytest.mark.parametrize("write", ["APPEND b:{k} +", "KV.PUT b:{k} new CTX @", "KV.DEL b:{k} CTX @", *TAKES])
-def test_a_put_with_an_operation_id_returns_in_no_order_of_messages(conflicts: str, write: str) -> None:
+def test_a_put_with_an_operation_id_is_not_revived_in_any_message_order(conflicts: str, write: str) -> None:
     cluster = SlowLinks(conflicts)
     races = [Race(cluster, seed) for seed in range(SEEDS)]
     read = [race for race in races if race.run("KV.PUT b:{k} v OP 7", write)]
@@ -247,7 +247,7 @@ def test_a_put_with_an_operation_id_returns_in_no_order_of_messages(conflicts: s
 @always_writable
 @pytest.mark.parametrize("mark", ["", " MARKED"])
 @pytest.mark.parametrize("write", ["APPEND b:{k} +", "KV.PUT b:{k} new CTX @", "KV.DEL b:{k} CTX @", *TAKES])
-def test_a_retry_at_another_node_returns_in_no_order_of_messages(conflicts: str, mark: str, write: str) -> None:
+def test_a_retry_at_another_node_is_not_revived_in_any_message_order(conflicts: str, mark: str, write: str) -> None:
     cluster = SlowLinks(conflicts)
     races = [Race(cluster, seed) for seed in range(SEEDS)]
     read = [race for race in races if race.run(PUTS[1], write, PUTS[1] + mark)]
@@ -266,7 +266,7 @@ def test_a_retry_at_another_node_returns_in_no_order_of_messages(conflicts: str,
         ("KV.PUT b:{k} 100 OP 7", "INCR b:{k}", b"101"),
     ],
 )
-def test_a_retry_across_a_partition_leaves_a_write_that_has_read_it(
+def test_a_retry_across_a_partition_keeps_a_write_that_has_read_it(
     conflicts: str, first: str, write: str, value: bytes
 ) -> None:
     cluster = SlowLinks(conflicts)
@@ -284,7 +284,7 @@ def test_a_retry_across_a_partition_leaves_a_write_that_has_read_it(
 
 
 @always_writable
-def test_a_context_ends_a_retry_at_a_node_that_never_had_the_value(conflicts: str) -> None:
+def test_a_context_replaces_a_retry_at_a_node_that_never_had_the_value(conflicts: str) -> None:
     cluster = SlowLinks(conflicts)
     editor, other, setter = cluster.preference_list(b"{k}")[0]
     cluster.held = {link: [] for link in permutations(cluster.nodes, 2)}
@@ -325,7 +325,7 @@ def final_values(cluster: SlowLinks) -> list[bytes]:
 @pytest.mark.extended
 @always_writable
 @pytest.mark.parametrize("write", ["APPEND b:{k} new", "GETSET b:{k} new", "KV.PUT b:{k} new CTX @"])
-def test_the_second_round_of_a_retried_delete_leaves_a_write_that_has_read_it(conflicts: str, write: str) -> None:
+def test_the_second_round_of_a_retried_delete_keeps_a_write_that_has_read_it(conflicts: str, write: str) -> None:
     cluster, (editor, other, deleter) = held_back(conflicts)
     cluster.begin(deleter, "KV.DEL b:{k} OP 7")
     cluster.begin(other, "KV.DEL b:{k} OP 7")
@@ -340,7 +340,7 @@ def test_the_second_round_of_a_retried_delete_leaves_a_write_that_has_read_it(co
 
 
 @always_writable
-def test_the_second_round_of_a_first_attempt_leaves_an_increment_of_its_retry(conflicts: str) -> None:
+def test_the_second_round_of_a_first_attempt_keeps_an_increment_of_its_retry(conflicts: str) -> None:
     cluster, (editor, other, setter) = held_back(conflicts)
     first = cluster.begin(setter, "KV.PUT b:{k} 100 OP 7")
     retry = cluster.begin(other, "KV.PUT b:{k} 100 OP 7 MARKED")
@@ -394,7 +394,7 @@ def test_last_write_wins_keeps_the_same_attempt_at_an_edit_in_every_order_of_mer
     assert [one.value for one in live_siblings(reduce(merge, replicas), 0)] == [b"new"]
 
 
-def test_a_full_list_of_names_drops_the_oldest() -> None:
+def test_a_full_list_of_replaced_operations_drops_the_oldest() -> None:
     cluster = SlowLinks("siblings")
     context, names = cluster.call(cluster.first, "KV.PUT b:{k} v OP first").decode(), []
     for number in range(2 * ENDED_MAX):
@@ -403,13 +403,13 @@ def test_a_full_list_of_names_drops_the_oldest() -> None:
     assert list(stored(cluster, cluster.first)[0].ended) == names[-ENDED_MAX:]
 
 
-def test_names_of_what_was_read_and_ids_of_retries_do_not_push_each_other_out() -> None:
+def test_ids_of_read_values_and_ids_of_retries_do_not_evict_each_other() -> None:
     retries, read = tuple(range(1, ENDED_MAX + 1)), tuple(map(name_of_operation, range(100, 140)))
     assert latest_of(retries + read) == retries + read[-READ_OPERATIONS_MIN:]
     assert latest_of(read) == read[-ENDED_MAX:]
 
 
-def test_the_second_round_of_a_set_leaves_an_increment_of_its_value() -> None:
+def test_the_second_round_of_a_set_keeps_an_increment_of_its_value() -> None:
     cluster, (editor, other, setter) = held_back("siblings")
     cluster.be_impatient(editor)
     cluster.begin(other, "SET b:{k} 7")
@@ -446,7 +446,7 @@ def written(record: Record, actor: int, time: int, *changes: Change) -> tuple[El
     return write, replies, write.result()
 
 
-def test_only_the_members_that_still_stand_are_assigned_again() -> None:
+def test_a_second_round_rewrites_only_the_surviving_members() -> None:
     *_, base = written(Record({}, []), 1, 1, Change(ASSIGN, b"hc", b"0"))
     *_, missed = written(base, 3, 2, Change(ASSIGN, b"hb", b"missed"))
     changes = (Change(ASSIGN, b"ha", b"first"), Change(ASSIGN, b"hb", b"first"))

@@ -43,7 +43,7 @@ def change(cluster: SmallCluster, node: int, expiry_ms: int) -> ExpiryResult:
 
 
 def values_and_expiries(cluster: SmallCluster, node: int) -> list[tuple[bytes, int]]:
-    """(value, expiry) of what a reader sees."""
+    """Return the (value, expiry) pairs that a reader sees."""
     result = cluster.get(node, b"k")
     assert isinstance(result, GetResult), result
     return [(sibling.value, sibling.expiry_ms) for sibling in result.siblings]
@@ -74,7 +74,7 @@ def test_a_put_that_races_with_a_change_of_the_lifetime_stays(conflicts: str, ex
         )
 
 
-def test_the_later_change_counts_on_all_replicas_and_none_is_lost() -> None:
+def test_the_later_ttl_change_applies_on_all_replicas() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     first, second = in_an_hour(cluster), in_an_hour(cluster) - HOUR_MS // 2
@@ -87,7 +87,7 @@ def test_the_later_change_counts_on_all_replicas_and_none_is_lost() -> None:
     assert values_and_expiries(cluster, 1) == [(b"v", 0)]
 
 
-def test_a_value_that_expires_does_so_for_a_write_that_was_retried_too() -> None:
+def test_an_expiry_also_applies_to_a_retried_write() -> None:
     """Two dots of one write: one must not outlive the other."""
     cluster = SmallCluster()
     for node in (1, 2):
@@ -113,9 +113,9 @@ def test_a_key_without_a_value_has_no_lifetime() -> None:
     assert cluster.bodies(b"k") == before
 
 
-def test_what_has_ended_does_not_come_to_light_when_it_is_forgotten() -> None:
-    """A write that was retried through another coordinator, whose first version was on its way when it was given a
-    lifetime: readers go by the second, and neither may outlive it."""
+def test_an_expired_value_does_not_reappear_when_its_expiry_is_forgotten() -> None:
+    """A write was retried through another coordinator, and got a TTL while its first version was in flight. Readers use
+    the second version, and neither may outlive the TTL."""
     late = Sibling(1, 1, 1 << 16, b"v", operation=7)
     given = with_own_expiry(Sibling(2, 1, 2 << 16, b"v", operation=7), 1_000, now_ms=0)
     record = Record({1: 1, 2: 1}, [late, given])
@@ -194,7 +194,7 @@ def race(
 @pytest.mark.extended
 @always_writable
 @pytest.mark.parametrize("replacement", ["SET b:k new PX 60", "SET b:k x; SET b:k y", "DEL b:k", "RENAME b:k b:{k}"])
-def test_the_later_change_wins_whatever_has_replaced_the_value(conflicts: str, replacement: str) -> None:
+def test_the_later_ttl_change_wins_whichever_command_replaced_the_value(conflicts: str, replacement: str) -> None:
     assert race(conflicts, "SET b:k 1 EX 300", "PERSIST b:k", replacement, "EXPIRE b:k 600") == 600
 
 
@@ -202,7 +202,7 @@ def test_the_later_change_wins_whatever_has_replaced_the_value(conflicts: str, r
 @pytest.mark.sources
 def test_a_dropped_lifetime_that_wins_is_caught() -> None:
     with caught("a-dropped-lifetime-beats-a-later-one"):
-        test_the_later_change_wins_whatever_has_replaced_the_value("siblings", "DEL b:k")
+        test_the_later_ttl_change_wins_whichever_command_replaced_the_value("siblings", "DEL b:k")
 
 
 @pytest.mark.extended
@@ -220,7 +220,7 @@ def test_a_dropped_lifetime_that_wins_is_caught() -> None:
         ("SET b:k 1; EXPIRE b:k 900; PERSIST b:k", "EXPIRE b:k 300", "PERSIST b:k", True, -1),
     ],
 )
-def test_the_later_change_wins_however_it_is_made(
+def test_the_later_ttl_change_wins_whichever_command_makes_it(
     created: str, earlier: str, later: str, at_replica: bool, ttl_s: int
 ) -> None:
     assert race("siblings", created, earlier, "DEL b:k", later, at_replica) == ttl_s
@@ -254,7 +254,7 @@ def test_a_change_that_was_replaced_does_not_return_when_the_delete_arrives() ->
     assert lifetime_in_the_end(cluster) == 3600
 
 
-def test_without_a_replacement_a_longer_lifetime_of_the_origin_beats_that_of_the_edit() -> None:
+def test_without_a_replacement_the_originals_longer_ttl_beats_that_of_the_edit() -> None:
     cluster = RedisCluster("w=1", "r=1")
     cluster.call(cluster.first, "SET b:k 1")
     cluster.on_both_sides("EXPIRE b:k 3600", "APPEND b:k 2; EXPIRE b:k 600")
@@ -298,7 +298,7 @@ INTERRUPTIONS = [
 
 @pytest.mark.sources
 @always_writable
-def test_the_reply_is_about_the_value_that_gets_the_lifetime(conflicts: str) -> None:
+def test_the_reply_describes_the_value_that_gets_the_ttl(conflicts: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     for key, (created, command, between, reply, ttl_s) in enumerate(INTERRUPTIONS):
         cluster.call(cluster.first, on_numbered_key(key, created))
@@ -307,7 +307,7 @@ def test_the_reply_is_about_the_value_that_gets_the_lifetime(conflicts: str) -> 
 
 @pytest.mark.sources
 @pytest.mark.parametrize("members", [1, 300])
-def test_getex_leaves_a_set_that_has_replaced_the_counter(members: int) -> None:
+def test_getex_does_not_touch_a_set_that_has_replaced_the_counter(members: int) -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_numbered_key(0, "INCRBY @ 5"))
     added = " ".join(map(str, range(members)))
@@ -375,7 +375,7 @@ MISSED_CHANGES = [
 
 @pytest.mark.extended
 @always_writable
-def test_del_tells_whether_the_key_was_alive_although_its_coordinator_has_missed_a_change(conflicts: str) -> None:
+def test_del_reports_whether_the_key_existed_although_its_coordinator_has_missed_a_change(conflicts: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     transmit, origins = cluster.transmit, (cluster.first, cluster.second, cluster.fallback)
 

@@ -39,19 +39,20 @@ R = W = 2
 
 
 def operator(deaf: tuple[int, ...]) -> int:
-    """Who is told what shall be done."""
+    """Return the node that receives the operator's commands."""
     return next(number for number in (2, 3, 4) if number not in deaf)
 
 
 def hindered(cluster: HoldingCluster, deaf: tuple[int, ...]) -> bool:
-    """Are two of the replicas of some partition deaf that are to change? Then the rules let nobody go on."""
+    """Return whether two changing replicas of some partition receive no messages, which blocks the plan for all
+    nodes."""
     before = PreferenceLists(cluster.ring)
     replicas = [before.replicas(partition, 3) for partition in range(cluster.ring.partitions)]
     return any(GONE in places and sum(number in places for number in deaf) >= R for places in replicas)
 
 
 def advance(cluster: HoldingCluster, begin: str, end: str, limit_ms: float) -> bool:
-    """All that hear go from one stage to another; false if they do not in this time."""
+    """Advance all nodes that receive messages to the next stage. Returns False if they do not get there in time."""
     if begin == BEFORE:
         cluster.begin(operator(cluster.deaf), MembershipChange("replace", f"n{GONE}", by=f"n{NEWCOMER}"))
     version = 1 + COURSE.index(end)
@@ -65,7 +66,8 @@ def advance(cluster: HoldingCluster, begin: str, end: str, limit_ms: float) -> b
 
 
 def at_versions(older: str, newer: str, deaf: tuple[int, ...]) -> tuple[HoldingCluster, bool]:
-    """(a cluster in which the deaf go by `older` and the others by `newer`, whether they could get there)"""
+    """Return a cluster in which the deaf nodes use `older` and the others `newer`, and whether that state was
+    reached."""
     cluster = HoldingCluster(5)
     cluster.stock()
     cluster.wait_to_join(NEWCOMER)
@@ -116,7 +118,7 @@ def check_read(answers: dict[bytes, Any], prefix: bytes) -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize("deaf", [(1,), (3,), (4,), (1, 2), (1, 3), (1, 4), (3, 4), (1, 5), (4, 5)])
 @pytest.mark.parametrize(("older", "newer"), PAIRS)
-def test_no_read_misses_a_write_of_another_version(older: str, newer: str, deaf: tuple[int, ...]) -> None:
+def test_no_read_misses_a_write_made_under_another_ring_version(older: str, newer: str, deaf: tuple[int, ...]) -> None:
     cluster, reached = at_versions(older, newer, deaf)
     if not reached:
         assert hindered(cluster, deaf), "only too many replicas that hear nothing hold up a plan"
@@ -160,7 +162,7 @@ def test_no_read_misses_a_write_of_another_version(older: str, newer: str, deaf:
 @pytest.mark.sources
 def test_a_stage_that_waits_for_no_confirmation_is_caught() -> None:
     with caught("stages-do-not-wait-for-confirmations"):
-        test_no_read_misses_a_write_of_another_version(READ_OLD, AFTER, (1, 5))
+        test_no_read_misses_a_write_made_under_another_ring_version(READ_OLD, AFTER, (1, 5))
 
 
 # --- Some members learn of a bucket's new quorums late.
@@ -199,7 +201,7 @@ def write_all(cluster: HoldingCluster, node: int, prefix: bytes) -> dict[bytes, 
 
 
 def count_reads(cluster: HoldingCluster, node: int, written: dict[bytes, Any], prefix: bytes) -> int:
-    """How many reads were answered. None may miss a write that was acknowledged: it is shown, or known as replaced."""
+    """Count the answered reads. Each must return every acknowledged write, or know that it was replaced."""
     answers: dict[bytes, Any] = {}
     keys = [key for key, answer in written.items() if isinstance(answer, PutResult)]
     for key in keys:
@@ -285,8 +287,8 @@ def test_every_value_is_found_while_n_is_raised(before: dict[str, str], after: d
     cluster.check_places()
 
 
-def test_an_empty_bucket_changes_within_a_moment() -> None:
-    """It stays the first thing that people type."""
+def test_the_quorums_of_an_empty_bucket_change_quickly() -> None:
+    """Changing an empty bucket is often a user's first command, so it must be quick."""
     cluster = MembershipCluster(3, anti_entropy=True)
     for key in RAISED_KEYS:
         cluster.put(1, key, b"of another bucket", bucket=b"full")
@@ -297,7 +299,7 @@ def test_an_empty_bucket_changes_within_a_moment() -> None:
     assert cluster.world.now_ms - began_ms < 100, "a message takes a millisecond here"
 
 
-def test_a_bucket_with_much_data_answers_soon_and_says_what_it_becomes() -> None:
+def test_changing_a_large_bucket_replies_quickly_with_its_future_properties() -> None:
     cluster = MembershipCluster(3, anti_entropy=True)
     configure(cluster, n="1")
     for key in RAISED_KEYS:

@@ -29,7 +29,7 @@ KEY = b"cart"
 
 
 def with_homes_down(down: int, size: int = 6) -> tuple[SmallCluster, list[int], list[int]]:
-    """(cluster, home replicas, fallbacks) of a key that all three home replicas have acknowledged."""
+    """Return the cluster, replicas and fallbacks of a key that all three replicas have acknowledged."""
     cluster = SmallCluster(size=size)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     assert isinstance(cluster.put(write_replicas[0], KEY, b"100 things", w=3), PutResult)
@@ -43,13 +43,13 @@ def is_unavailable(answer: GetResult | Failure) -> bool:
 
 
 def absent_key(cluster: SmallCluster, write_replicas: list[int]) -> bytes:
-    """A key that nobody has written, with these home replicas."""
+    """Return a key that was never written, and that has these replicas."""
     return next(b"k%d" % i for i in range(999) if set(cluster.preference_list(b"k%d" % i)[0]) == set(write_replicas))
 
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("r", [1, 2, 3])
-def test_without_a_home_replica_a_read_is_unavailable(r: int) -> None:
+def test_a_read_is_unavailable_without_any_of_the_keys_replicas(r: int) -> None:
     cluster, write_replicas, fallbacks = with_homes_down(3)
     for number in fallbacks:
         failure = cluster.get(number, KEY, r)
@@ -57,14 +57,14 @@ def test_without_a_home_replica_a_read_is_unavailable(r: int) -> None:
         assert failure.missing == [f"n{home}" for home in sorted(write_replicas)]
 
 
-def test_a_value_is_found_as_long_as_one_home_replica_is_there() -> None:
+def test_a_value_is_found_as_long_as_one_replica_is_reachable() -> None:
     cluster, write_replicas, fallbacks = with_homes_down(2)
     for number in (write_replicas[2], *fallbacks):
         assert cluster.values(number, KEY, r=3) == [b"100 things"]
 
 
 @pytest.mark.parametrize("down", [0, 1, 2])
-def test_not_found_takes_r_home_replicas(down: int) -> None:
+def test_not_found_needs_r_replicas(down: int) -> None:
     cluster, write_replicas, fallbacks = with_homes_down(3)
     for home in write_replicas[down:]:
         cluster.join(home)
@@ -76,7 +76,7 @@ def test_not_found_takes_r_home_replicas(down: int) -> None:
             assert is_unavailable(answer) if r > 3 - down else answer == GetResult(answer.context, []), (number, r)
 
 
-def test_a_delete_that_only_fallbacks_know_proves_nothing() -> None:
+def test_a_delete_that_only_fallbacks_hold_does_not_prove_not_found() -> None:
     """Its coordinator may not have seen the value that it was to delete."""
     cluster, _, fallbacks = with_homes_down(3)
     assert isinstance(cluster.delete(fallbacks[0], KEY, EMPTY_CONTEXT), PutResult)
@@ -85,7 +85,7 @@ def test_a_delete_that_only_fallbacks_know_proves_nothing() -> None:
         assert is_unavailable(cluster.get(number, KEY, r=3))
 
 
-def test_what_one_fallback_holds_is_found_through_the_others() -> None:
+def test_a_value_on_one_fallback_is_found_through_other_nodes() -> None:
     cluster, _, fallbacks = with_homes_down(3)
     for other in fallbacks[1:]:
         cluster.cut(fallbacks[0], other)
@@ -98,7 +98,7 @@ def test_what_one_fallback_holds_is_found_through_the_others() -> None:
 
 @pytest.mark.extended
 def test_a_bounded_number_of_fallbacks_is_asked() -> None:
-    """With two home replicas down each read of an absent key comes this way."""
+    """With two replicas down, every read of an absent key asks fallbacks."""
     cluster, write_replicas, _ = with_homes_down(2, size=12)
     never = absent_key(cluster, write_replicas)
     cluster.sent.clear()
@@ -106,7 +106,7 @@ def test_a_bounded_number_of_fallbacks_is_asked() -> None:
     assert sum(isinstance(message, HintedRead | Read) for _, _, message in cluster.sent) == 3
 
 
-def test_a_listing_names_no_key_as_gone() -> None:
+def test_a_listing_reports_no_key_as_missing_without_its_replicas() -> None:
     cluster, _, fallbacks = with_homes_down(2)
     listed, cursor = [], ""
     while True:
@@ -125,7 +125,7 @@ def test_a_listing_names_no_key_as_gone() -> None:
 
 
 def _restarted_together(name: bytes = b"k%d") -> tuple[SmallCluster, list[bytes]]:
-    """Nodes 2 and 3 are back, their hints are on the way; and the keys that they missed."""
+    """Restart nodes 2 and 3, whose hints are then in flight. Also returns the keys that they missed."""
     cluster = SmallCluster(size=5, anti_entropy=True)
     cluster.world.run(1000)
     keys = [name % number for number in range(1500)]
@@ -145,7 +145,7 @@ def _restarted_together(name: bytes = b"k%d") -> tuple[SmallCluster, list[bytes]
 
 
 @pytest.mark.extended
-def test_what_was_written_meanwhile_is_found_and_can_be_deleted() -> None:
+def test_a_value_written_during_the_outage_is_found_and_can_be_deleted() -> None:
     cluster, keys = _restarted_together()
     for key in keys[:30]:
         read = cluster.get(2, key)
@@ -160,7 +160,7 @@ def test_what_was_written_meanwhile_is_found_and_can_be_deleted() -> None:
 
 
 @pytest.mark.slow
-def test_a_range_does_not_leave_out_what_returned_replicas_have_missed() -> None:
+def test_a_range_includes_writes_that_returned_replicas_have_missed() -> None:
     """Unlike a get, it has no fallbacks to ask: it fails until two replicas are ready."""
     cluster, keys = _restarted_together(b"{k%d}")
     answers = [cluster.call(partial(cluster.nodes[2].keys, KeysRequest(b"b", key))) for key in keys]
@@ -174,7 +174,7 @@ def test_a_range_does_not_leave_out_what_returned_replicas_have_missed() -> None
 
 @pytest.mark.slow
 @always_writable
-def test_a_replica_that_is_being_filled_does_not_tell_what_a_delete_replaces(conflicts: str) -> None:
+def test_a_replica_that_is_being_filled_does_not_count_for_a_delete(conflicts: str) -> None:
     cluster = SmallCluster(anti_entropy=True)
     configure(cluster, conflicts=conflicts)
     cluster.world.run(1000)
@@ -199,7 +199,7 @@ def test_a_replica_that_is_being_filled_does_not_tell_what_a_delete_replaces(con
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("delete", [True, False])
-def test_a_strict_bucket_does_not_promise_what_nobody_in_reach_can_know(delete: bool) -> None:
+def test_a_strict_bucket_fails_if_no_reachable_replica_can_confirm_the_result(delete: bool) -> None:
     """Node 2 has lost its disk, and node 1, which holds the value, is out of reach of node 3."""
     cluster = SmallCluster(anti_entropy=True)
     configure(cluster, strict="true")
@@ -217,7 +217,7 @@ def test_a_strict_bucket_does_not_promise_what_nobody_in_reach_can_know(delete: 
 
 @pytest.mark.extended
 def test_the_only_replica_of_a_key_reports_no_missed_write_as_absent() -> None:
-    """There is nobody else to read from; so the value is out of reach for a moment, and not absent."""
+    """There is no other replica to read from, so the value is briefly unavailable, and not absent."""
     cluster = SmallCluster(size=5, anti_entropy=True)
     configure(cluster, n="1")
     cluster.world.run(500)
@@ -292,7 +292,7 @@ def test_new_keys_can_be_read_while_a_disk_waits_to_be_filled() -> None:
 
 
 @pytest.mark.extended
-def test_giving_up_a_lost_member_lets_a_new_disk_be_filled() -> None:
+def test_removing_a_lost_member_lets_a_new_disk_be_filled() -> None:
     cluster = MembershipCluster(5, anti_entropy=True)
     cluster.stock()
     cluster.kill(2)
@@ -360,7 +360,7 @@ def test_peers_are_awaited_if_a_bucket_needs_a_majority() -> None:
     assert awaited_peers(TransactionCluster().nodes[2]) == [1, 3]
 
 
-def test_the_wait_ends_with_the_last_connection_or_its_time() -> None:
+def test_the_wait_for_peers_ends_with_the_last_connection_or_its_timeout() -> None:
     cluster = SmallCluster(5)
     cluster.kill(5)
 

@@ -46,7 +46,7 @@ def _heal_and_read(cluster: SmallCluster, key: bytes) -> list[bytes]:
         ("up dead dead up silent", {"w": 3}, "unknown", [b"v"]),
     ],
 )
-def test_a_failed_put_is_unknown_exactly_if_its_value_exists(states: str, options, kind: str, left) -> None:
+def test_a_failed_put_has_an_unknown_outcome_exactly_if_it_was_stored(states: str, options, kind: str, left) -> None:
     cluster = SmallCluster(size=len(states.split()))
     write_replicas, fallbacks = cluster.preference_list(b"k")
     faults = {
@@ -94,9 +94,9 @@ def test_a_forwarded_put_whose_target_dies_is_unknown_unless_a_retry_is_safe(ope
         assert len(_heal_and_read(cluster, b"k")) == 1
 
 
-def test_a_forward_that_arrives_twice_is_judged_once() -> None:
-    """The first copy is refused, for too few replicas are in reach, and the asking node passes that on. Then they are
-    in reach, and the second copy comes: doing it now would make a lie of the refusal."""
+def test_a_forwarded_write_that_arrives_twice_is_applied_once() -> None:
+    """The first copy is refused because too few replicas are reachable, and the forwarding node passes that on. The
+    second copy arrives when they are reachable. Applying it would make the refusal false."""
     cluster = SmallCluster(size=5)
     replicas, (outsider, _) = cluster.preference_list(b"k")
     for other in replicas[1:]:
@@ -114,9 +114,9 @@ def test_a_forward_that_arrives_twice_is_judged_once() -> None:
 
 
 @pytest.mark.sources
-def test_a_forward_that_is_done_twice_is_caught() -> None:
+def test_a_forwarded_write_that_is_applied_twice_is_caught() -> None:
     with caught("a-forward-that-comes-twice-is-done-twice"):
-        test_a_forward_that_arrives_twice_is_judged_once()
+        test_a_forwarded_write_that_arrives_twice_is_applied_once()
 
 
 # --- A put is unknown if no replica in reach knows what it has to replace.
@@ -162,7 +162,7 @@ def test_a_put_is_unknown_if_only_new_replicas_could_vouch_for_it(raised_to: str
 @pytest.mark.extended
 @pytest.mark.parametrize("delete", [False, True])
 @pytest.mark.parametrize("quarter_ms", range(0, 40, 2))
-def test_a_put_that_begins_again_remembers_whose_copy_is_being_filled(delete: bool, quarter_ms: int) -> None:
+def test_a_restarted_put_remembers_which_replicas_are_being_filled(delete: bool, quarter_ms: int) -> None:
     """The ring may move on at any moment of the put."""
     cluster, (first, second, third), others = one_copy_out_of_reach()
     cluster.delay_ms[second] = 400
@@ -217,7 +217,7 @@ def test_an_expire_that_meets_a_conversion_is_unavailable_and_changes_nothing(cr
 
 
 def pipelined(session: Session, *commands: tuple[str, ...]) -> list[str]:
-    """Send all commands in one piece: their replies."""
+    """Send all commands in one write, and return their replies."""
     session.transport.written.clear()
     session.receive(b"".join(command(*one) for one in commands))
     return [reply.decode() if isinstance(reply, bytes) else str(reply) for reply in session.replies()]
@@ -242,7 +242,7 @@ def test_discard_and_reset_end_a_refused_transaction(end: str) -> None:
     assert session.error("EXEC") == "ERR EXEC without MULTI", "there is nothing to end any more"
 
 
-def test_what_was_meant_for_another_database_does_not_go_to_this_one() -> None:
+def test_commands_after_a_refused_select_do_not_run_in_the_old_database() -> None:
     session = Session()
     replies = pipelined(session, ("SELECT", "16"), ("SET", "k", "v"), ("SELECT", "0"), ("GET", "k"))
     assert replies[0].startswith("ERR DB index is out of range")
@@ -250,7 +250,7 @@ def test_what_was_meant_for_another_database_does_not_go_to_this_one() -> None:
     assert replies[2:] == ["OK", "None"]
 
 
-def test_a_client_that_reads_no_replies_is_not_left_to_take_one_for_another() -> None:
+def test_a_client_that_reads_no_replies_never_gets_them_out_of_step() -> None:
     session = Session()
     replies = pipelined(session, ("CLIENT", "REPLY", "OFF"), ("SET", "k", "v"), ("CLIENT", "REPLY", "ON"))
     assert replies == ["OK"] and len(session.store.requests) == 1

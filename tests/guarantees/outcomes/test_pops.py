@@ -24,7 +24,7 @@ from tests.unit.transaction_cluster import TransactionCluster
 
 
 @pytest.mark.parametrize("late", [ForwardPut, TakePrepare])
-def test_an_attempt_that_was_given_up_is_not_done_later(late: type) -> None:
+def test_an_abandoned_pop_is_not_executed_later(late: type) -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("SET @ job"))
     let_go = hold_back(cluster, cluster.second if late is ForwardPut else cluster.first, (late, ForwardReply))
@@ -35,7 +35,7 @@ def test_an_attempt_that_was_given_up_is_not_done_later(late: type) -> None:
 
 
 def never_settled(cluster: TaggedCluster, client: Session) -> Any:
-    """The reply to a take of `second` that is done, if that node is cut off before it learns so."""
+    """Return the reply to a pop through `second` that is done, if that node is cut off before it learns the outcome."""
     cluster.part(cluster.second)
     cluster.world.run(TAKE_IN_DOUBT_MS_MAX + 2_000)
     cluster.heal()
@@ -44,7 +44,7 @@ def never_settled(cluster: TaggedCluster, client: Session) -> Any:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("value", [b"", bytes(range(256)) * 100 + b"; taken=,"], ids=["empty", "binary"])
-def test_the_error_carries_any_value_whole(value: bytes) -> None:
+def test_the_error_carries_the_whole_popped_value(value: bytes) -> None:
     cluster = TaggedCluster()
     ports = cluster.ports[cluster.second]
     client = Session(server=RespServer(cluster.nodes[cluster.second], ports, ports))
@@ -64,7 +64,7 @@ def test_the_error_carries_all_members_of_a_long_pop() -> None:
     assert len(delivered) == len(named) == 1_400 and sorted(delivered + named + left) == sorted(members)
 
 
-def test_a_value_that_changes_after_the_notice_is_returned_as_it_was_taken() -> None:
+def test_a_value_that_changes_after_the_prepare_is_returned_as_it_was_popped() -> None:
     cluster = TaggedCluster()
     change_after_each_prepare(cluster, 1, lambda message: isinstance(message, ForwardReply))
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"1"
@@ -72,7 +72,7 @@ def test_a_value_that_changes_after_the_notice_is_returned_as_it_was_taken() -> 
 
 
 @pytest.mark.slow
-def test_a_take_that_the_first_region_has_not_stored_names_its_element() -> None:
+def test_a_pop_that_the_first_region_has_not_stored_returns_its_element_in_the_error() -> None:
     cluster = Regions()
     cluster.call(2, on_key("SET @ job; wait 500; PING"))
     cluster.world.at(190, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])
@@ -82,14 +82,14 @@ def test_a_take_that_the_first_region_has_not_stored_names_its_element() -> None
 
 
 @pytest.mark.slow
-def test_a_region_that_does_not_store_the_bucket_takes() -> None:
+def test_a_region_that_does_not_store_the_bucket_can_pop() -> None:
     cluster = Regions("regions=eu,us")
     cluster.until_steady()
     for creation, take, wanted in TAKES:
         assert repr(wanted[-1]) in repr(cluster.call(AP[0], on_key(f"{creation}; wait 500; {take}")))
 
 
-def test_a_take_that_meets_a_change_to_conflicts_none_takes_nothing() -> None:
+def test_a_pop_during_a_change_to_conflicts_none_removes_nothing() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("SET @ job"))
     let_go = hold_back(cluster, cluster.second, ForwardPut)
@@ -156,7 +156,7 @@ def test_the_element_stays_if_the_client_leaves_during_an_earlier_reply(
     assert ["job" in str(reply) for reply in client.replies()] == [False, False, True, False]
 
 
-def test_other_commands_do_not_wait_with_the_pop() -> None:
+def test_a_waiting_pop_does_not_block_other_commands() -> None:
     cluster = TaggedCluster()
     Pipeline(cluster, "SPOP b:k", "SET b:other done")
     assert cluster.call(cluster.second, "GET b:other") == b"done"
@@ -177,7 +177,7 @@ def test_a_pop_waits_while_its_client_reads_no_replies() -> None:
 @pytest.mark.every_case
 @pytest.mark.parametrize("first", [("LPOP", KEY), ("EVAL", "return redis.call('LSET', KEYS[1], 0, 'job')", 1, KEY)])
 @pytest.mark.parametrize("done", [False, True])
-def test_a_pop_takes_nothing_if_its_client_has_left_during_an_earlier_command(first: Any, done: bool) -> None:
+def test_a_pop_removes_nothing_if_its_client_has_left_during_an_earlier_command(first: Any, done: bool) -> None:
     cluster = TransactionCluster()
     other = cluster.client(2)
     other.call("RPUSH", KEY, "job")

@@ -84,7 +84,7 @@ def test_an_immediate_retry_is_not_applied_twice_either(conflicts: str) -> None:
 
 @pytest.mark.parametrize(("conflicts", "kind"), [("siblings", "hash"), *[("none", kind) for kind in DOCUMENTS]])
 @pytest.mark.parametrize("options", ["", "TTL 0", "TTL 100", "PXAT {}"])
-def test_a_retry_is_done_if_the_key_holds_its_value(conflicts: str, kind: str, options: str) -> None:
+def test_a_retry_succeeds_if_the_key_holds_its_value(conflicts: str, kind: str, options: str) -> None:
     cluster = RetryingCluster(f"conflicts={conflicts}")
     options = options.format(cluster.ports[1].wall_ms() + 100_000)
     cluster.attempt(kind, 0, options)
@@ -151,7 +151,7 @@ def test_the_retry_of_a_first_part_is_done_after_later_parts(conflicts: str, kin
         (2, 2, "HSET b:k more 1"),
     ],
 )
-def test_a_lost_put_is_not_done_because_the_key_has_its_members(
+def test_a_lost_put_does_not_count_as_done_just_because_the_key_has_its_members(
     conflicts: str, members: int, held: int, then: str
 ) -> None:
     cluster = RetryingCluster(f"conflicts={conflicts}")
@@ -161,7 +161,7 @@ def test_a_lost_put_is_not_done_because_the_key_has_its_members(
 
 @pytest.mark.parametrize(("conflicts", "kind"), EVERY_TYPE)
 @pytest.mark.parametrize("left", [0, 1])
-def test_a_part_does_not_continue_another_collection(conflicts: str, kind: str, left: int) -> None:
+def test_a_part_is_not_appended_to_a_different_collection(conflicts: str, kind: str, left: int) -> None:
     cluster = RetryingCluster(f"conflicts={conflicts}")
     if left:
         cluster.attempt(kind)
@@ -192,7 +192,7 @@ def is_unknown(result):
 @always_writable
 @small_and_paged
 @marked_or_not
-def test_a_retried_delete_leaves_later_members(conflicts, counters, retry):
+def test_a_retried_delete_keeps_later_members(conflicts, counters, retry):
     cluster = cluster_of(conflicts, 3, fanout=4, anti_entropy=True)
     first, _, third = cluster.preference_list(b"k")[0]
     assert isinstance(coordinated(cluster, third, DELETE), PutResult)
@@ -207,7 +207,7 @@ def test_a_retried_delete_leaves_later_members(conflicts, counters, retry):
 
 
 @always_writable
-def test_a_retried_put_leaves_a_later_increment(conflicts):
+def test_a_retried_put_keeps_a_later_increment(conflicts):
     cluster = cluster_of(conflicts, 3, anti_entropy=True)
     first, _, third = cluster.preference_list(b"k")[0]
     put = PutRequest(b"b", b"k", b"10", operation=7)

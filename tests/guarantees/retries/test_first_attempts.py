@@ -61,7 +61,7 @@ def retried_elsewhere() -> SmallCluster:
 @pytest.mark.every_case
 @pytest.mark.parametrize("later", [None, b"two"])
 @pytest.mark.parametrize("node", [1, 2])
-def test_what_replaced_a_retried_write_has_replaced_all_attempts(later: bytes | None, node: int) -> None:
+def test_a_write_that_replaces_a_retried_write_replaces_all_its_attempts(later: bytes | None, node: int) -> None:
     cluster = retried_elsewhere()
     assert isinstance(cluster.put(node, b"k", later or b"", delete=later is None), PutResult)
     cluster.heal()
@@ -73,7 +73,7 @@ def test_what_replaced_a_retried_write_has_replaced_all_attempts(later: bytes | 
 @pytest.mark.sources
 def test_an_attempt_that_outlives_its_retry_is_caught() -> None:
     with caught("no-attempt-ends-with-another"):
-        test_what_replaced_a_retried_write_has_replaced_all_attempts(b"two", 1)
+        test_a_write_that_replaces_a_retried_write_replaces_all_its_attempts(b"two", 1)
 
 
 def test_a_late_retry_does_not_bring_a_deleted_value_back() -> None:
@@ -97,7 +97,7 @@ def test_the_id_of_a_deleted_write_is_refused_for_another() -> None:
 
 
 @pytest.mark.parametrize("later", [None, b"two"])
-def test_a_coordinator_that_missed_the_retry_is_told_that_it_ended(later: bytes | None) -> None:
+def test_a_coordinator_that_missed_the_retry_learns_that_it_was_replaced(later: bytes | None) -> None:
     cluster = SmallCluster(5)
     (first, second, third), (fallback, other) = cluster.preference_list(b"k")
     cluster.delay_ms[third] = 50
@@ -140,7 +140,7 @@ def test_a_first_attempt_that_is_late_does_not_undo_what_came_after_its_retry(la
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("later", [None, b"two"])
-def test_the_context_of_a_delete_tells_which_writes_have_ended(later: bytes | None) -> None:
+def test_the_context_of_a_delete_lists_the_replaced_operations(later: bytes | None) -> None:
     """Its next writer passes it to the node that holds the first attempt, and nothing of the delete."""
     cluster = retried_elsewhere()
     deleted = cluster.delete(1, b"k", None)
@@ -210,7 +210,7 @@ def test_a_write_that_merges_retried_siblings_remembers_them_all() -> None:
     assert values_after_return(cluster) == {()}
 
 
-def test_the_returning_node_finds_the_retries_that_a_token_lacks() -> None:
+def test_a_returning_node_finds_the_retries_that_a_context_lacks() -> None:
     cluster = after_a_failure()
     token = read_token(cluster)
     assert len(token) < 400
@@ -219,7 +219,7 @@ def test_the_returning_node_finds_the_retries_that_a_token_lacks() -> None:
     assert values_after_return(cluster) == {()}
 
 
-def test_a_node_that_cannot_find_the_retries_refuses_the_token() -> None:
+def test_a_node_that_cannot_find_the_retries_refuses_the_context() -> None:
     cluster = after_a_failure()
     refused = cluster.put(cluster.first, b"{k}", b"new", decode_context(read_token(cluster)), w=1)
     assert isinstance(refused, Failure) and refused.kind == "unavailable"
@@ -242,7 +242,7 @@ def test_a_fallback_may_hold_the_attempt_for_long() -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("line", ["SET b:{k} new", "APPEND b:{k} +", "DEL b:{k}"])
-def test_the_list_is_short_again_once_all_attempts_have_arrived(line: str) -> None:
+def test_the_list_of_retries_shrinks_once_all_attempts_have_arrived(line: str) -> None:
     cluster = after_a_failure()
     assert values_after_return(cluster) == {(b"50",)}
     cluster.call(cluster.second, "wait 181000; SET b:{k} early")
@@ -281,7 +281,7 @@ def put_with_an_id(value: bytes) -> Command:
     [(delete_command(b"b", "k", operation_id(), None, None, False), []), (put_with_an_id(b"new"), [b"new"])],
 )
 @always_writable
-def test_an_attempt_that_was_given_up_is_not_begun(conflicts: str, later: Command, left: list[bytes]) -> None:
+def test_an_abandoned_attempt_is_not_started(conflicts: str, later: Command, left: list[bytes]) -> None:
     cluster = SmallCluster()
     configure(cluster, conflicts=conflicts)
     clock = cluster.ports[3]
@@ -305,7 +305,7 @@ def test_an_attempt_that_was_given_up_is_not_begun(conflicts: str, later: Comman
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_deleted_keys_stay_deleted_when_a_node_that_stood_still_goes_on(shared_cluster: RealCluster) -> None:
+def test_deleted_keys_stay_deleted_when_a_paused_node_resumes(shared_cluster: RealCluster) -> None:
     async def main() -> None:
         async with quorate.aio.connect(",".join(shared_cluster.addresses), timeout_ms=PATIENT_TIMEOUT_MS) as db:
             bucket = db.bucket("b")
@@ -337,7 +337,7 @@ def test_deleted_keys_stay_deleted_when_a_node_that_stood_still_goes_on(shared_c
 
 @pytest.mark.parametrize("conflicts", KINDS)
 @pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "GETDEL b:k"])
-def test_a_repeat_of_a_deleted_write_is_done_and_the_value_stays_deleted(conflicts: str, removal: str) -> None:
+def test_a_retry_of_a_deleted_write_succeeds_and_the_value_stays_deleted(conflicts: str, removal: str) -> None:
     cluster = OutcomeCluster(4, conflicts)
     cluster.put(1, REPEATED_KEY, b"first", operation=7)
     cluster.do(1, removal)
@@ -349,7 +349,7 @@ def test_a_repeat_of_a_deleted_write_is_done_and_the_value_stays_deleted(conflic
 
 
 @pytest.mark.parametrize("conflicts", KINDS)
-def test_a_repeat_is_unknown_if_no_node_remembers_the_value(conflicts: str) -> None:
+def test_a_retry_has_an_unknown_outcome_if_no_node_remembers_the_value(conflicts: str) -> None:
     cluster = OutcomeCluster(3, conflicts)
     cluster.put(1, REPEATED_KEY, b"first", operation=7)
     cluster.do(1, "DEL b:k")

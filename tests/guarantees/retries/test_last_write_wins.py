@@ -73,14 +73,14 @@ def test_a_later_write_replaces_the_first_attempt_too(lines: str, left: tuple[by
         ("RENAME b:{k} b:{k}2; GET b:{k}2", b"7"),
     ],
 )
-def test_the_loser_stays_hidden(lines: str, reply: object) -> None:
+def test_the_losing_write_stays_hidden(lines: str, reply: object) -> None:
     cluster = after_a_lost_retry()
     assert [one.value for one in held(cluster, cluster.second) if is_loser(one)] == [b"lost"]
     assert cluster.call(cluster.second, lines) == reply
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-def test_the_loser_stays_hidden_in_another_kind_of_bucket(conflicts: str) -> None:
+def test_the_losing_write_stays_hidden_in_another_kind_of_bucket(conflicts: str) -> None:
     cluster = after_a_lost_race()
     cluster.call(cluster.second, f"KV.BUCKET b conflicts={conflicts}")
     cluster.until_steady()
@@ -88,7 +88,7 @@ def test_the_loser_stays_hidden_in_another_kind_of_bucket(conflicts: str) -> Non
     assert values_after_return(cluster) == {(b"old",)}
 
 
-def test_the_loser_is_collected_like_a_tombstone() -> None:
+def test_the_losing_write_is_collected_like_a_tombstone() -> None:
     cluster = after_a_lost_retry()
     record, now_ms = record_at(cluster, cluster.second, KEY), cluster.ports[cluster.second].wall_ms()
     assert collected(record, now_ms - 60_000) is record
@@ -156,7 +156,7 @@ def race(winner: str = "", third_misses_the_loser: bool = False) -> tuple[Tagged
 @pytest.mark.extended
 @pytest.mark.parametrize("winner", ["SET @ 7", "SET @ 7; DEL @"])
 @pytest.mark.parametrize("end", ["SREM @ a", "wait 30000"])
-def test_the_loser_goes_with_a_winner_that_a_collection_replaces(winner: str, end: str) -> None:
+def test_the_losing_write_is_removed_when_a_collection_replaces_the_winner(winner: str, end: str) -> None:
     cluster, first, third = race(winner, third_misses_the_loser=True)
     assert cluster.call(third, on_numbered_key(0, "SADD @x a; SUNIONSTORE @ @x; EXPIRE @ 30")) == 1
     cluster.heal()
@@ -174,7 +174,7 @@ def test_a_retry_of_the_winner_is_not_written_again() -> None:
 @pytest.mark.parametrize(
     ("winner", "addition", "left"), [("SET @ 7", "INCR @", [b"7"]), ("SET @ 7; DEL @", "SADD @ a", [])]
 )
-def test_the_loser_is_collected_beside_elements(winner: str, addition: str, left: list[bytes]) -> None:
+def test_the_losing_write_is_collected_beside_elements(winner: str, addition: str, left: list[bytes]) -> None:
     cluster, first, _ = race(winner)
     cluster.call(first, on_numbered_key(0, addition))
     record = collected(decode_record(cluster.bodies(RACED_KEY)[first - 1]), cluster.ports[first].wall_ms() + YEAR_MS)

@@ -103,16 +103,16 @@ def replaced(conflicts: str = "siblings", side: str = "replica") -> Split:
 
 @always_writable
 @pytest.mark.parametrize("side", SIDES)
-def test_the_value_stays_replaced(conflicts: str, side: str) -> None:
+def test_a_late_retry_does_not_revive_a_replaced_value(conflicts: str, side: str) -> None:
     cluster = replaced(conflicts, side)
     assert cluster.shown_after_heal() == {(b"new",)}
     assert len(set(cluster.bodies(KEY)) - {None}) == 1
 
 
 @pytest.mark.sources
-def test_a_node_that_stores_no_endings_is_caught() -> None:
+def test_a_node_that_does_not_store_replaced_operations_is_caught() -> None:
     with caught("nodes-store-no-endings"):
-        test_the_value_stays_replaced("siblings", "replica")
+        test_a_late_retry_does_not_revive_a_replaced_value("siblings", "replica")
 
 
 @always_writable
@@ -127,7 +127,7 @@ def test_a_node_that_stores_no_endings_is_caught() -> None:
     ],
 )
 @pytest.mark.usefixtures("no_background")
-def test_no_command_sees_the_retry_before_the_background_has_asked(conflicts: str, line: str, reply: bytes) -> None:
+def test_no_command_sees_the_retry_before_the_background_check_has_run(conflicts: str, line: str, reply: bytes) -> None:
     cluster = replaced(conflicts, "fallbacks")
     cluster.heal()
     cluster.world.run(5_000)
@@ -154,7 +154,7 @@ def test_an_expired_key_is_not_listed() -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize("edit", ["APPEND b:{k} +", "GETSET b:{k} +", "GETDEL b:{k}"])
 @always_writable
-def test_edits_and_takes_replace_the_retry(conflicts: str, edit: str) -> None:
+def test_edits_and_pops_replace_the_retry(conflicts: str, edit: str) -> None:
     cluster = Split(conflicts)
     cluster.near, cluster.far = cluster.far, cluster.near
     cluster.ports[cluster.far[0]].skew_ms = 40_000
@@ -167,7 +167,7 @@ def test_edits_and_takes_replace_the_retry(conflicts: str, edit: str) -> None:
 
 
 @pytest.mark.extended
-def test_one_write_replaces_more_siblings_than_it_can_name() -> None:
+def test_one_write_can_replace_more_siblings_than_it_can_list() -> None:
     cluster = Split()
     for operation in range(1, WRITES):
         cluster.put_on_both_sides(operation, context=EMPTY_CONTEXT)
@@ -190,7 +190,7 @@ def test_a_retry_without_a_first_attempt_stays(conflicts: str, values: tuple[byt
 
 @pytest.mark.parametrize("side", SIDES)
 @pytest.mark.parametrize("lost", [0, 1])
-def test_one_disk_of_those_that_stored_the_write_is_enough(side: str, lost: int) -> None:
+def test_one_surviving_disk_is_enough_to_recognise_the_retry(side: str, lost: int) -> None:
     cluster = replaced("siblings", side)
     for node in cluster.near:
         cluster.kill(node)
@@ -273,7 +273,7 @@ def test_a_second_round_stays_replaced_too(line: str) -> None:
     assert cross_a_second_round(SlowLinks("siblings"), line, WRITES) == [[b"new"]] * 4
 
 
-def test_a_list_full_of_ids_has_room_for_the_name_of_a_second_round() -> None:
+def test_a_full_list_of_ids_still_has_room_for_a_second_round() -> None:
     cluster = SlowLinks("siblings")
     for operation in range(1, WRITES):
         cluster.call(cluster.first, f"KV.PUT b:{{k}} x OP {operation}; GETDEL b:{{k}}")
@@ -297,7 +297,7 @@ def test_a_second_round_does_not_overwrite_the_writes_that_replaced_its_value(li
     assert "UNKNOWN" in str(put.replies()[0]) and cluster.values(setter, KEY, r=3) == [b"new"]
 
 
-def test_a_write_that_loses_by_time_keeps_its_names() -> None:
+def test_a_write_that_loses_by_time_keeps_its_operation_ids() -> None:
     cluster = Split("lww")
     near, far, alone = cluster.near[0], cluster.far[0], cluster.far[2]
     cluster.part(alone)
@@ -311,7 +311,7 @@ def test_a_write_that_loses_by_time_keeps_its_names() -> None:
     assert cluster.shown_after_heal() == {(b"new",)}
 
 
-def test_increments_beside_a_retry_do_not_ask_again() -> None:
+def test_increments_beside_a_retry_do_not_repeat_the_check() -> None:
     cluster = Split("lww")
     cluster.put(cluster.near[0], KEY, b"other", operation=PUT + 1)
     cluster.put(cluster.far[0], KEY, b"5", operation=PUT, repeated=True, age_ms=5)
@@ -332,7 +332,7 @@ def test_a_node_that_cannot_store_the_answers_asks_again() -> None:
 
 
 @pytest.mark.slow
-def test_endings_stay_while_a_hint_holds_the_retry() -> None:
+def test_replaced_operations_are_remembered_while_a_hint_holds_the_retry() -> None:
     cluster = Split("siblings", "fallbacks")
     cluster.near, cluster.far = cluster.far, cluster.near
     cluster.put_on_both_sides()
@@ -347,7 +347,7 @@ def test_endings_stay_while_a_hint_holds_the_retry() -> None:
 
 
 @pytest.mark.slow
-def test_endings_outlast_a_long_partition_and_are_removed_after_it() -> None:
+def test_replaced_operations_are_remembered_through_a_long_partition_and_dropped_after_it() -> None:
     cluster = replaced("siblings", "fallbacks")
     cluster.world.run(2 * EXPIRED_KEPT_MS)
     cluster.heal()

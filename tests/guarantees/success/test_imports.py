@@ -68,7 +68,7 @@ def test_writes_renew_the_ttl_of_the_new_bucket(tmp_path, monkeypatch, conflicts
 @pytest.mark.extended
 @every_kind
 @pytest.mark.parametrize(("then", "target_ttl"), [("PERSIST @", 300), ("PEXPIRE @ 50500", 300), ("PING", 0)])
-def test_other_lifetimes_stay_exactly(tmp_path, monkeypatch, conflicts: str, then: str, target_ttl: int) -> None:
+def test_other_ttls_are_imported_exactly(tmp_path, monkeypatch, conflicts: str, then: str, target_ttl: int) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, conflicts, target_ttl)
     writes = fill(cluster, conflicts, then)
     body = cluster.export()
@@ -78,7 +78,7 @@ def test_other_lifetimes_stay_exactly(tmp_path, monkeypatch, conflicts: str, the
         assert cluster.do(f"{write}; PEXPIRETIME @", f"c:{key}") == cluster.do(f"PEXPIRETIME b:{key}"), write
 
 
-def test_each_sibling_has_its_lifetime(tmp_path, monkeypatch) -> None:
+def test_each_sibling_keeps_its_own_ttl(tmp_path, monkeypatch) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
     seen, expiry_ms = cluster.do("KV.GET b:k")[0].decode(), cluster.now_ms() + 50_500
     for node, option in zip(cluster.preference_list(b"k")[0], ("", "TTL 0", f"PXAT {expiry_ms}"), strict=True):
@@ -191,7 +191,9 @@ def import_siblings(folder: Path, calls: Calls) -> Progress:
 @pytest.mark.extended
 @always_writable
 @pytest.mark.parametrize("last", range(5))
-def test_an_import_keeps_the_order(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, conflicts: str, last: int) -> None:
+def test_an_import_keeps_the_order_of_siblings(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, conflicts: str, last: int
+) -> None:
     """`last`: the reply after which it is killed, and run again through a node that has received none of its puts."""
     monkeypatch.setattr(retry, "DELAY_MIN_S", 0.0)
     for number, order in enumerate(ORDERS):
@@ -224,7 +226,7 @@ def test_a_node_with_a_slow_clock_that_lacks_the_older_siblings_adds_a_newer_one
 
 
 class LaterIsFaster:
-    """A cluster that answers the sooner, the later a row began; refuses the lines named."""
+    """A cluster that answers later rows sooner than earlier ones, and refuses the named lines."""
 
     def __init__(self, refused: tuple[int, ...]) -> None:
         self.stored: dict[bytes, int] = {}
@@ -244,7 +246,7 @@ class LaterIsFaster:
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("refused", [(), (57, 58)])
-def test_of_rows_that_repeat_a_key_the_last_one_stays(tmp_path: Path, refused: tuple[int, ...]) -> None:
+def test_the_last_of_several_rows_with_one_key_wins(tmp_path: Path, refused: tuple[int, ...]) -> None:
     body = b"".join(json.dumps({"id": "ann" if n % 3 else f"k{n % 2}", "n": n}).encode() + b"\n" for n in range(60))
     sink = LaterIsFaster(refused)
     wanted = Progress("b", "id", fingerprint(io.BytesIO(body)), 0, 0)
@@ -269,7 +271,7 @@ def import_rows(folder: Path, calls: Calls) -> Progress:
 
 
 @always_writable
-def test_what_clients_wrote_after_the_interruption_stays(tmp_path: Path, conflicts: str) -> None:
+def test_writes_by_clients_after_the_interruption_survive(tmp_path: Path, conflicts: str) -> None:
     cluster = SmallCluster()
     configure(cluster, conflicts=conflicts)
     cluster.world.run(20)

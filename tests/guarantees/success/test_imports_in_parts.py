@@ -41,7 +41,7 @@ def test_a_part_does_not_outlive_its_key(conflicts: str, ending: str) -> None:
 
 @pytest.mark.slow
 @every_kind
-def test_a_delete_at_another_coordinator_leaves_no_part_that_was_acknowledged(conflicts: str) -> None:
+def test_a_delete_at_another_coordinator_leaves_no_acknowledged_part_behind(conflicts: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     for delay_ms, members in product(range(14), (20, 300)):
         key = f"b:{{k}}{delay_ms}-{members}"
@@ -52,7 +52,7 @@ def test_a_delete_at_another_coordinator_leaves_no_part_that_was_acknowledged(co
 
 @pytest.mark.extended
 @always_writable
-def test_a_part_that_is_stored_beside_a_delete_reports_it(conflicts: str) -> None:
+def test_a_part_that_races_with_a_delete_reports_the_delete(conflicts: str) -> None:
     cluster, left = TaggedCluster(f"conflicts={conflicts}"), set[int]()
     for delay_ms in range(14):
         key = f"b:{{k}}{delay_ms}"
@@ -88,7 +88,7 @@ def test_a_part_does_not_undo_an_expire(conflicts: str) -> None:
 
 @every_kind
 @pytest.mark.parametrize("members", [1, 300])
-def test_a_part_does_not_join_a_new_collection(conflicts: str, members: int) -> None:
+def test_a_part_is_not_added_to_a_new_collection(conflicts: str, members: int) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     for recreation in RECREATIONS:
         part = begin(cluster, "b:k", members)[1]
@@ -97,7 +97,7 @@ def test_a_part_does_not_join_a_new_collection(conflicts: str, members: int) -> 
         assert cluster.call(cluster.second, "SMEMBERS b:k") == [b"new"]
 
 
-def test_a_first_part_shares_no_event_with_a_new_collection() -> None:
+def test_a_first_part_is_not_batched_with_a_new_collection() -> None:
     cluster = TaggedCluster()
     lines = ["SADD b:k busy", f'KV.PUT b:k ["a"] TYPE {SET}', "DEL b:k", "SADD b:k new"]
     context = race(cluster, *[(at / 10, cluster.first, line) for at, line in enumerate(lines)])[1].decode()

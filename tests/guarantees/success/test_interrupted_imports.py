@@ -49,7 +49,7 @@ def test_siblings_that_expire_during_an_interruption_all_arrive(tmp_path, monkey
 
 @pytest.mark.parametrize("puts", [0, 1, 2])
 @pytest.mark.parametrize("left_ms", [1_000, 100_000, 0], ids=["expired", "alive", "--bucket-ttl"])
-def test_siblings_do_not_follow_those_that_the_new_ttl_has_ended(tmp_path, monkeypatch, puts, left_ms) -> None:
+def test_siblings_are_skipped_once_the_new_ttl_has_expired_earlier_ones(tmp_path, monkeypatch, puts, left_ms) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings", target_ttl=2)
     body = siblings(*[(left_ms and cluster.now_ms() + left_ms, True)] * 3)
     cluster.interrupt(body, puts, 3_000, bucket_ttl=not left_ms)
@@ -81,7 +81,9 @@ def test_an_expiry_uncovers_no_older_sibling(tmp_path, monkeypatch, older: str, 
 
 
 @pytest.mark.parametrize("target_ttl", [20, 300])
-def test_a_sibling_that_ended_with_a_newer_one_still_does(tmp_path, monkeypatch, target_ttl: int) -> None:
+def test_a_sibling_that_expired_with_a_newer_one_still_does_after_the_import(
+    tmp_path, monkeypatch, target_ttl: int
+) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings", target_ttl)
     expiry_ms = cluster.now_ms() + 50_000
     assert not cluster.run(siblings((expiry_ms, True), (expiry_ms, False)))
@@ -99,7 +101,9 @@ def test_a_larger_batch_does_not_revive_rows_that_no_run_has_sent(tmp_path, monk
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 @pytest.mark.parametrize("puts", range(4))
-def test_a_collection_replaces_what_the_key_holds_or_leaves_it(tmp_path, monkeypatch, conflicts, puts) -> None:
+def test_an_imported_collection_replaces_the_whole_key_or_changes_nothing(
+    tmp_path, monkeypatch, conflicts, puts
+) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, conflicts)
     cluster.do("SADD c:k held")
     body = parts(cluster.now_ms() + 1_000)
@@ -140,7 +144,7 @@ def test_later_parts_do_not_bring_back_a_collection_that_has_gone(
     assert cluster.do("SMEMBERS c:k") == members
 
 
-def test_no_part_follows_a_rejected_one(tmp_path, monkeypatch) -> None:
+def test_no_part_is_imported_after_a_rejected_one(tmp_path, monkeypatch) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
     body = parts(0).replace(b'[\\"3\\"]', b"{")
     cluster.interrupt(body, 2, 0)
@@ -215,7 +219,7 @@ def test_parts_of_an_earlier_release_get_the_lifetime_of_the_first(
 
 @to_single_values
 @pytest.mark.parametrize("puts", [1, 2])
-def test_a_bucket_without_siblings_gets_the_newest(tmp_path, monkeypatch, conflicts: str, puts: int) -> None:
+def test_a_bucket_without_siblings_gets_the_newest_sibling(tmp_path, monkeypatch, conflicts: str, puts: int) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, conflicts)
     body = siblings(*[(cluster.now_ms() + 1_000, True)] * 3)
     cluster.interrupt(body, puts, 2_000)

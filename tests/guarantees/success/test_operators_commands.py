@@ -73,8 +73,8 @@ def test_the_dead_member_is_named_at_once_and_the_advice_works(kind: str) -> Non
     ],
     ids=lambda change: f"{change.kind} {change.node} {change.stopped}",
 )
-def test_a_plan_that_could_not_end_is_known_before_it_begins(change: MembershipChange, single_copies: bool) -> None:
-    """To take it back would cost the newcomer, which cannot join a second time."""
+def test_a_plan_that_cannot_finish_is_reported_before_it_starts(change: MembershipChange, single_copies: bool) -> None:
+    """Aborting the plan would waste the newcomer, which cannot join a second time."""
     cluster = with_single_copies() if single_copies else MembershipCluster(5)
     if not single_copies:
         cluster.kill(2)
@@ -88,7 +88,7 @@ def test_a_plan_that_could_not_end_is_known_before_it_begins(change: MembershipC
 
 
 @pytest.mark.extended
-def test_a_blocked_plan_names_the_way_out_before_it_begins() -> None:
+def test_a_blocked_plan_gives_advice_before_it_starts() -> None:
     cluster = with_single_copies()
     cluster.wait_to_join(6)
     text = "n2: not answering, and this change needs data from it. Start it first. If it is lost for good, "
@@ -101,7 +101,7 @@ def test_a_blocked_plan_names_the_way_out_before_it_begins() -> None:
     assert cluster.plan(1, replace)["blocked"] == []
 
 
-def test_a_newcomer_that_never_comes_is_named() -> None:
+def test_a_new_node_that_never_connects_is_named() -> None:
     cluster = MembershipCluster(3)
     cluster.stock()
     cluster.wait_to_join(4)
@@ -116,7 +116,7 @@ def test_a_newcomer_that_never_comes_is_named() -> None:
 
 
 @pytest.mark.extended
-def test_a_lost_majority_is_named() -> None:
+def test_a_lost_majority_is_reported() -> None:
     cluster = with_single_copies()
     cluster.begin(1, MembershipChange("leave", "n5"))
     for number in (3, 4):
@@ -129,7 +129,7 @@ def test_a_lost_majority_is_named() -> None:
 
 
 @pytest.mark.extended
-def test_a_wait_that_ends_by_itself_is_called_one() -> None:
+def test_a_temporary_wait_is_reported_as_temporary() -> None:
     cluster = MembershipCluster(5)
     cluster.stock()
     cluster.kill(2)
@@ -141,7 +141,7 @@ def test_a_wait_that_ends_by_itself_is_called_one() -> None:
 
 
 @pytest.mark.extended
-def test_a_plan_that_could_not_end_can_still_be_taken_back() -> None:
+def test_a_plan_that_cannot_finish_can_still_be_aborted() -> None:
     """Reads of one replica: no write may be missed by a member that is dead, and might come back with the old ring."""
     cluster = MembershipCluster(4)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"one", {"n": "3", "r": "1", "w": "3"}, reply))
@@ -168,7 +168,7 @@ def half_lost() -> MembershipCluster:
     return cluster
 
 
-def test_without_a_majority_commands_name_the_way_out_immediately() -> None:
+def test_without_a_majority_commands_give_advice_immediately() -> None:
     cluster = half_lost()
     node, leave = cluster.nodes[1], MembershipChange("leave", "n2", stopped=True)
     for command in (

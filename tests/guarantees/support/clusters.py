@@ -74,7 +74,7 @@ class Client:
         self.session = Session(server=RespServer(cluster.nodes[node], ports, ports))
 
     def send(self, *lines: str) -> list[Any]:
-        """Send all at once; the replies."""
+        """Send all commands together, and return their replies."""
         self.session.connection.data_received(b"".join([command(*line.split()) for line in lines]))
         replies: list[Any] = []
         for _ in range(1_000):

@@ -1,4 +1,4 @@
-"""What may happen to a file: cut off at any offset, or one bit of any byte flipped. And stores whose files are known.
+"""Damages files by truncation or by flipping a bit, and builds stores with known files.
 
 A test run tries a part of the offsets, every time the same. To try all of them (half an hour on one core):
 `QUORATE_EVERY_OFFSET=1 python -m pytest -s --timeout 1800 tests/guarantees/bad_disks/test_damaged_files.py`. That
@@ -28,8 +28,8 @@ MEMORY = Path("/dev/shm")
 
 
 def quick_folder() -> Iterator[Path]:
-    """An empty folder for a test, in memory where the system has that: what is tried here is opened and synced
-    thousands of times, and what a sync is good for is not the question."""
+    """Return an empty folder, in memory if possible. These tests open and sync files thousands of times, and do not
+    depend on real durability."""
     with tempfile.TemporaryDirectory(dir=MEMORY if os.access(MEMORY, os.W_OK) else None) as folder:
         yield Path(folder)
 
@@ -40,7 +40,7 @@ def offsets(count: int, tried_max: int) -> range:
 
 
 def damaged(content: bytes, tried_max: int) -> Iterator[tuple[str, bytes]]:
-    """(what happened, what is left) for truncations and for single flipped bits, at `offsets`."""
+    """Yield (description, damaged content) for a truncation and a flipped bit at each of `offsets`."""
     for offset in offsets(len(content), tried_max):
         yield f"cut at {offset}", content[:offset]
         bit = offset % 8
@@ -55,7 +55,7 @@ HIGH_WATER_MARK_BYTES = 40
 
 
 def files_of(folder: Path) -> dict[str, bytes]:
-    """Relative path → content of every file under `folder` that a start reads; RocksDB's reports to people are none."""
+    """Map the relative path of each file that a start reads to its content. RocksDB's info logs are left out."""
     files = {
         str(path.relative_to(folder)): path.read_bytes()
         for path in sorted(folder.rglob("*"))
@@ -71,7 +71,7 @@ def files_of(folder: Path) -> dict[str, bytes]:
 
 
 def lay_out(folder: Path, files: dict[str, bytes]) -> Path:
-    """Make `folder` hold exactly these files, and the machine remember what is said there; returns it."""
+    """Make `folder` hold exactly these files, with the matching state in the machine's memory. Returns the folder."""
     folder.mkdir(0o700, exist_ok=True)
     for store in (folder, folder / "store"):
         high_water_mark_file(store).unlink(missing_ok=True)
@@ -129,7 +129,7 @@ STORE_KEYS = {*ONCE_WRITTEN, b"k"}
 
 
 def judge(path: Path) -> tuple[str, OpenReport | None, str]:
-    """Open the store at `path` and read all that it has: (what became of it, its report, what was said)."""
+    """Open the store at `path` and read all of it. Returns its fate, its report and its log output."""
     try:
         engine = RocksDbEngine(path, lambda callback: None)
     except StartupError as error:

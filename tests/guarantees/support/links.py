@@ -52,7 +52,7 @@ class HoldingCluster(MembershipCluster):
             super().transmit(sender, target, message)
 
     def hold(self, kind: type[Any] | tuple[type[Any], ...], milliseconds: float) -> None:
-        """Run on, and keep back what is sent of this kind meanwhile."""
+        """Keep running, and hold back the messages of this kind."""
         self.holds = lambda sender, target, message: isinstance(message, kind)
         self.world.run(milliseconds)
         self.holds = lambda sender, target, message: False

@@ -1,4 +1,4 @@
-"""Clients of a small cluster, in virtual time, who write down what they were told, and what must hold of it at the end.
+"""Clients of a small cluster in virtual time, which record their replies, and the checks of that history.
 
 A client reads a key and writes it with the context that it got, one request after the other, each through any node that
 runs. Every value is written once, so what a write has replaced is known without a look into contexts: the siblings that
@@ -70,7 +70,7 @@ class Traffic:
             cluster.world.at(self._random.random() * THINK_MS, self._turn)
 
     def stop(self) -> None:
-        """No new turns; those under way are waited for."""
+        """Start no new requests, and wait for those in progress."""
         self._stopped = True
         self.cluster.run_until(lambda: self.pending == 0, "every request is answered")
 
@@ -119,7 +119,7 @@ class Traffic:
         self.cluster.world.at(THINK_MS * (0.5 + self._random.random()), self._turn)
 
     def _ask(self, start: Callable[[Any, Callable[[Any], None]], None], done: Callable[[Any], None]) -> None:
-        """Through any node that runs and knows the others. One that dies over it has done no one knows what."""
+        """Send a request through any running, connected node. If that node dies, the outcome is unknown."""
         cluster = self.cluster
         running = [number for number in cluster.running() if cluster.introduced(number)]
         if not running:
@@ -149,7 +149,8 @@ class Traffic:
     # --- what must hold ---
 
     def check_nothing_lost(self) -> None:
-        """D: every acknowledged write is there, or was replaced by writes that lead to one that is."""
+        """Check that every acknowledged write is stored, or was replaced by a chain of writes that ends in a stored
+        one."""
         present: dict[bytes, bool] = {}
         for key in self.keys:
             answers = [self.cluster.values(number, key, r=2) for number in self.cluster.running()]

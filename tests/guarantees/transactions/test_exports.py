@@ -40,7 +40,7 @@ ACCOUNTS = [f"b:{number}" for number in range(24)]
 
 
 def opened(cluster: TransactionCluster, node: int, bucket: str = "b") -> int:
-    """As `quorate export` does, it asks again."""
+    """Open a snapshot, and retry as `quorate export` does."""
     for _ in range(100):
         number = cluster.client(node).call("KV.SNAPSHOT", bucket, "OPEN")
         if isinstance(number, int):
@@ -175,7 +175,7 @@ def test_a_committed_intent_is_applied_to_a_paged_collection() -> None:
     assert len(json.loads(found[b"paged"])) == 2_999
 
 
-def test_a_commit_that_outlasts_the_drain_cannot_go_on_between_the_pins() -> None:
+def test_a_commit_that_outlasts_the_pause_cannot_complete_between_the_snapshots() -> None:
     cluster = pair()
     kept = cluster.stop_before(1, APPLY)
     cluster.client(1).send_multi([("DECRBY", "b:x", 3), ("INCRBY", "b:y", 3)])
@@ -261,7 +261,7 @@ def test_snapshots_are_bounded_and_last_only_while_they_are_read() -> None:
 
 
 @pytest.mark.slow
-def test_values_are_those_of_a_get_at_that_moment() -> None:
+def test_exported_values_equal_those_of_a_get_at_the_snapshot() -> None:
     cluster = TransactionCluster(5)
     client = cluster.client(1)
     many = [f"b:{{tag}}{number}" for number in range(SNAPSHOT_ROWS_MAX + 1)]
@@ -338,7 +338,7 @@ def test_the_readers_of_one_bucket_leave_snapshots_for_the_others() -> None:
     assert values(cluster, 3, bucket="c") == {b"y": b"100"}
 
 
-def test_a_disk_that_fills_up_ends_its_pins_but_can_still_be_exported() -> None:
+def test_a_full_disk_releases_its_snapshots_but_can_still_be_exported() -> None:
     cluster = pair()
     number = opened(cluster, 1)
     for engine in cluster.engines.values():
@@ -350,7 +350,7 @@ def test_a_disk_that_fills_up_ends_its_pins_but_can_still_be_exported() -> None:
     assert values(cluster, 2, later) == {b"x": b"100", b"y": b"100"}
 
 
-def test_a_key_whose_lifetime_is_extended_after_the_pins_is_not_missing() -> None:
+def test_a_key_whose_ttl_is_extended_after_the_snapshot_is_exported() -> None:
     cluster = pair()
     transmit, client = cluster.transmit, cluster.client(1)
 

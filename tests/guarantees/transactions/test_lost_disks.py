@@ -219,7 +219,7 @@ def test_the_operator_replaces_the_bucket_and_cannot_roll_that_back(bucket: byte
 
 
 @pytest.mark.slow
-def test_a_rollback_that_has_not_heard_of_the_loss_returns_to_refused_keys() -> None:
+def test_a_rollback_that_missed_the_loss_returns_to_refused_keys() -> None:
     cluster, credited = held()
     replace_keys(cluster)
     cluster.world.run(SETTLED_MS)
@@ -244,7 +244,7 @@ def test_the_operator_accepts_a_rollback() -> None:
 
 
 @pytest.mark.slow
-def test_other_buckets_stay_free_although_they_get_their_first_transaction() -> None:
+def test_other_buckets_stay_available_after_their_first_transaction() -> None:
     cluster, _ = held()
     replace_keys(cluster, b"c")
     assert isinstance(step(cluster, "rollback", b"c"), Admin)
@@ -259,7 +259,7 @@ def change(cluster: TransferCluster, bucket: bytes, node: int = 2, **changes: st
 
 
 @pytest.mark.slow
-def test_a_held_bucket_keeps_its_replicas_and_its_kind() -> None:
+def test_a_blocked_bucket_keeps_its_replicas_and_its_kind() -> None:
     cluster, credited = held()
     for node in (1, 2):
         for changes in ({"n": "5"}, {"n": "1"}, {"conflicts": "lww"}):
@@ -309,7 +309,7 @@ def test_one_lost_disk_stops_no_plan() -> None:
 
 
 @pytest.mark.slow
-def test_keys_from_a_backup_without_traces_count_as_having_had_transactions() -> None:
+def test_keys_from_a_backup_without_transaction_markers_count_as_having_had_transactions() -> None:
     old, cluster = TransferCluster(5, ("",)), TransferCluster(5, ("",), anti_entropy=True)
     assert old.do(1, "SET", "b:x", 70) == old.do(1, "SET", "b:y", 130) == b"OK"
     old.world.run(100)
@@ -324,7 +324,7 @@ def test_keys_from_a_backup_without_traces_count_as_having_had_transactions() ->
 
 @pytest.mark.slow
 @pytest.mark.parametrize("transaction", [True, False])
-def test_a_silent_member_of_another_region_may_have_the_only_trace(transaction: bool) -> None:
+def test_a_silent_member_of_another_region_may_have_the_only_transaction_marker(transaction: bool) -> None:
     cluster = TransferCluster(7, ("eu",) * 6 + ("us",))
     for name, region in ((b"b", "eu"), (b"locks", "eu"), (b"c", "us")):
         set_bucket(cluster, name, regions=region)
@@ -355,7 +355,7 @@ def test_the_operator_accepts_the_keys_as_they_are() -> None:
 
 
 @pytest.mark.extended
-def test_members_change_only_with_a_remedy() -> None:
+def test_membership_changes_need_the_operator_to_choose_a_remedy() -> None:
     cluster, credited = torn_among_five()
     start_empty(cluster, (1, 3))
     until_filled(cluster)
@@ -395,7 +395,7 @@ def test_disks_that_are_lost_one_after_the_other_need_no_operator() -> None:
 
 
 @pytest.mark.slow
-def test_a_power_failure_is_no_lost_disk() -> None:
+def test_a_power_failure_does_not_count_as_a_lost_disk() -> None:
     cluster = five()
     cluster.kill(3)
     cluster.engines[3].lose_power()
@@ -419,7 +419,7 @@ def test_a_member_of_another_region_need_not_answer(silent: bool) -> None:
 
 
 @pytest.mark.slow
-def test_two_lost_disks_need_no_operator_without_traces() -> None:
+def test_two_lost_disks_need_no_operator_if_there_were_no_transactions() -> None:
     cluster = TransferCluster(5, ("",), anti_entropy=True)
     start_empty(cluster, (1, 3))
     assert noted(cluster) == [1, 3]
@@ -428,7 +428,7 @@ def test_two_lost_disks_need_no_operator_without_traces() -> None:
 
 
 @pytest.mark.slow
-def test_two_of_five_replicas_lose_nothing() -> None:
+def test_losing_two_of_five_replicas_loses_no_data() -> None:
     cluster = five()
     for name in (b"b", b"c", b"locks"):
         set_bucket(cluster, name, n="5")
@@ -439,7 +439,7 @@ def test_two_of_five_replicas_lose_nothing() -> None:
 
 
 @pytest.mark.extended
-def test_founders_and_newcomers_have_no_note() -> None:
+def test_founders_and_new_nodes_are_not_marked_as_emptied() -> None:
     cluster = five()
     cluster.wait_to_join(6)
     cluster.begin(2, MembershipChange("join", "n6"))
@@ -492,7 +492,7 @@ def test_a_bucket_without_transactions_needs_no_operator_if_all_its_replicas_are
 
 
 @pytest.mark.slow
-def test_a_bucket_stays_held_if_the_other_members_lose_their_disks_one_by_one() -> None:
+def test_a_bucket_stays_blocked_if_the_other_members_lose_their_disks_one_by_one() -> None:
     """Each is filled from the others, so the debit outlives all disks that it was written to."""
     cluster, credited = torn_among_five()
     for numbers in ([1, 3], [2], [4], [5]):

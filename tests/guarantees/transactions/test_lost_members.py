@@ -69,7 +69,7 @@ def test_force_deletes_only_buckets_that_can_have_transactions(names: tuple[str,
 
 
 @pytest.mark.extended
-def test_one_write_that_depends_on_other_keys_is_no_obstacle() -> None:
+def test_a_single_write_that_depends_on_other_keys_does_not_block_force() -> None:
     cluster = TransferCluster()
     assert isinstance(Client(cluster, 1).multi([("GET", "c:y"), ("INCRBY", "b:x", 1)]), list)
     cluster.world.run(2_000)
@@ -105,7 +105,7 @@ def test_a_bucket_that_loses_all_replicas_is_named_if_former_ones_may_have_some_
 
 
 @pytest.mark.slow
-def test_transactions_within_a_bucket_that_loses_nothing_are_no_obstacle() -> None:
+def test_transactions_within_a_bucket_that_loses_nothing_do_not_block_force() -> None:
     cluster = TransferCluster()
     set_bucket(cluster, b"b", regions="us")
     cluster.until_steady()
@@ -173,7 +173,7 @@ def test_replacing_the_only_replica_of_some_keys_is_refused() -> None:
 
 
 @pytest.mark.parametrize("damaged", [False, True])
-def test_the_notes_survive_a_delete_and_a_restart(damaged: bool) -> None:
+def test_transaction_markers_survive_a_delete_and_a_restart(damaged: bool) -> None:
     cluster = TransferCluster(3, ("",))
     cluster.transfer()
     assert cluster.do(1, "DEL", "b:x") == cluster.do(1, "DEL", "b:y") == 1
@@ -185,7 +185,7 @@ def test_the_notes_survive_a_delete_and_a_restart(damaged: bool) -> None:
 
 
 @pytest.mark.extended
-def test_a_deleted_bucket_starts_without_traces() -> None:
+def test_a_deleted_bucket_starts_without_transaction_markers() -> None:
     cluster = TransferCluster()
     cluster.transfer()
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].delete_buckets([b"b"], reply)), Admin)
@@ -194,7 +194,7 @@ def test_a_deleted_bucket_starts_without_traces() -> None:
 
 
 @pytest.mark.extended
-def test_restored_records_keep_their_trace() -> None:
+def test_restored_records_keep_their_transaction_marker() -> None:
     cluster = TransferCluster()
     cluster.transfer()
     set_bucket(cluster, b"copy", conflicts="none")
@@ -207,7 +207,7 @@ def test_restored_records_keep_their_trace() -> None:
 
 
 @pytest.mark.extended
-def test_a_silent_member_may_have_the_only_trace() -> None:
+def test_a_silent_member_may_have_the_only_transaction_marker() -> None:
     cluster = TransferCluster()
     lose(cluster, (*EU, 4))
     refusal = cluster.force()
@@ -216,7 +216,7 @@ def test_a_silent_member_may_have_the_only_trace() -> None:
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_beyond_the_limit_of_notes_all_buckets_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_buckets_are_named_once_the_limit_of_markers_is_exceeded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(traced_buckets, "TRACED_BUCKETS_MAX", 1)
     cluster = TransferCluster()
     set_bucket(cluster, DEFAULTS, conflicts="none")
@@ -229,7 +229,7 @@ def test_beyond_the_limit_of_notes_all_buckets_are_named(monkeypatch: pytest.Mon
 
 
 @pytest.mark.slow
-def test_the_remedy_is_part_of_the_redis_commands() -> None:
+def test_the_redis_commands_accept_a_remedy() -> None:
     cluster = TransferCluster()
     cluster.tear()
     force = ("KV.FORCE", '["n1", "n3", "n5"]')
@@ -260,7 +260,7 @@ def test_members_with_new_disks_count_as_lost_until_they_vote_again() -> None:
 
 
 @pytest.mark.parametrize("clean", [False, True])
-def test_a_restart_of_a_remaining_member_is_no_obstacle(clean: bool) -> None:
+def test_a_restart_of_a_remaining_member_does_not_block_force(clean: bool) -> None:
     cluster = TransferCluster(3, ("",), anti_entropy=True)
     cluster.transfer()
     lose(cluster, (3,))
@@ -357,7 +357,7 @@ def test_a_returning_member_keeps_nothing_of_a_deleted_bucket() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("change", [MembershipChange("leave", "n1"), MembershipChange("leave", region="eu")])
-def test_nodes_that_leave_in_good_order_keep_nothing(change: MembershipChange) -> None:
+def test_nodes_that_leave_cleanly_withhold_nothing(change: MembershipChange) -> None:
     cluster = TransferCluster(8)
     cluster.transfer()
     cluster.begin(2, change)

@@ -185,7 +185,7 @@ def test_a_transaction_that_writes_one_key_keeps_its_hold_on_a_key_that_it_reads
 
 
 @pytest.mark.extended
-def test_a_replica_that_missed_the_commit_syncs_the_write_that_brings_it() -> None:
+def test_a_replica_that_missed_the_commit_syncs_the_write_that_delivers_it() -> None:
     story = Story()
     first, *_, last = story.cluster.rings.newest.placement(story.locate(story.primary)).write_replicas
     story.cluster.kill(last)
@@ -210,7 +210,7 @@ def test_writes_of_one_key_wait_for_no_sync() -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("sync_transactions", [True, False])
-def test_the_setting_turns_the_syncs_off(sync_transactions: bool) -> None:
+def test_sync_transactions_false_turns_the_syncs_off(sync_transactions: bool) -> None:
     story = Story(sync_transactions)
     story.stall_syncs()
     assert story.succeeds(story.table.multi(story.transfer)) != sync_transactions

@@ -40,7 +40,7 @@ from tests.unit.small_cluster import SmallCluster
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("laptop", [1, 2])
-def test_a_writer_that_goes_on_from_its_own_put_keeps_what_it_was_not_shown(laptop: int) -> None:
+def test_a_writer_that_reuses_its_puts_context_keeps_values_that_it_has_not_seen(laptop: int) -> None:
     cluster = SmallCluster()
     seen = cluster.put(1, b"cart", b"empty")
     assert isinstance(seen, PutResult)
@@ -51,8 +51,8 @@ def test_a_writer_that_goes_on_from_its_own_put_keeps_what_it_was_not_shown(lapt
     assert cluster.values(3, b"cart", r=3) == [b"eggs, tea", b"milk"]
 
 
-def test_writers_side_by_side_for_ever_leave_a_record_that_does_not_grow() -> None:
-    """Each goes on from its own last put; tokens travel as clients send them."""
+def test_endless_concurrent_writers_do_not_grow_the_record() -> None:
+    """Each writer passes the context of its own last put, as a token like those of clients."""
     cluster = SmallCluster()
     first = cluster.put(1, b"k", b"begin")
     assert isinstance(first, PutResult)
@@ -138,7 +138,7 @@ def test_the_largest_context_with_siblings_fits_into_a_token() -> None:
     assert decode_context(encode_context(context)) == replace(context, shown=())
 
 
-def test_the_tokens_of_a_register_stay_as_clients_have_them() -> None:
+def test_context_tokens_of_a_register_keep_their_format() -> None:
     record = Record({1: 1, 2: 1}, [Sibling(1, 1, 10, b"5")])
     assert result_of(record, storage_key(0, b"b", b"k"), 0, True).context.shown is None
 
@@ -153,7 +153,7 @@ def test_the_context_of_a_write_of_elements_names_only_the_siblings_that_it_has_
 
 
 def contexts_of(cluster: SmallCluster, bucket: bytes, key: bytes) -> list[Context]:
-    """Those that a put, a get and a delete of the key give, as tokens carry them."""
+    """Return the contexts of a put, a get and a delete of the key, after a round trip through tokens."""
     put = cluster.put(1, key, b"v", bucket=bucket)
     got = cluster.get(2, key, bucket=bucket)
     assert isinstance(put, PutResult) and isinstance(got, GetResult)
@@ -175,7 +175,7 @@ def test_a_context_of_another_key_or_bucket_is_refused_wherever_it_came_from(buc
     assert cluster.values(1, b"k", r=3) == [b"mine"]
 
 
-def test_own_contexts_and_those_that_name_no_key_are_taken() -> None:
+def test_contexts_of_the_same_key_and_contexts_without_a_key_are_accepted() -> None:
     cluster = SmallCluster()
     for context in contexts_of(cluster, b"b", b"k"):
         for same in (context, msgspec.structs.replace(context, key_hash=0), EMPTY_CONTEXT):
@@ -208,7 +208,7 @@ def test_a_single_writer_through_a_forwarding_node_makes_exactly_one_sibling() -
     assert sum(map(end_of_block, read.context.clock.values())) == 20 * BLOCK, "twenty puts are twenty events"
 
 
-def test_a_target_that_holds_no_replica_refuses_and_forwards_no_further() -> None:
+def test_a_forward_to_a_non_replica_is_refused_and_not_forwarded_again() -> None:
     cluster = SmallCluster(size=5)
     outsider, replicas = _outsider_and_replicas(cluster, b"k")
     cluster.sent.clear()
@@ -227,7 +227,8 @@ def test_a_target_that_holds_no_replica_refuses_and_forwards_no_further() -> Non
     [MembershipChange("join", "n6"), MembershipChange("replace", "n2", by="n6"), MembershipChange("leave", "n3")],
 )
 def test_a_single_writer_during_a_transfer_makes_exactly_one_sibling(change: MembershipChange) -> None:
-    """Of each key, through all nodes in turn, from before the plan until after it; nodes hear of it at their times."""
+    """Each key is written through all nodes in turn, from before the plan until after it. Nodes learn of the plan at
+    different times."""
     clusters = [_written_during(change, seed) for seed in (1, 2, 3)]
     for kind in ("requests_begun_again", "requests_parked"):
         assert sum(cluster.counter(kind) for cluster in clusters) > 0
@@ -289,7 +290,7 @@ def test_forty_writers_that_carry_contexts_leave_no_more_siblings_than_writers()
         contexts = [read.context] * 40
 
 
-def test_blind_writers_meet_the_cap_with_an_error_that_says_what_to_do() -> None:
+def test_writers_with_empty_contexts_hit_the_sibling_limit_with_a_helpful_error() -> None:
     cluster = SmallCluster()
     results = [cluster.put(1, b"k", b"%d" % index, EMPTY_CONTEXT) for index in range(SIBLINGS_MAX + 1)]
     assert all(isinstance(result, PutResult) for result in results[:-1])
@@ -304,7 +305,7 @@ def test_blind_writers_meet_the_cap_with_an_error_that_says_what_to_do() -> None
 
 
 @pytest.mark.extended
-def test_the_cap_never_stops_repair() -> None:
+def test_the_sibling_limit_never_stops_repair() -> None:
     cluster = SmallCluster()
     configure(cluster, w="1", r="1")
     cluster.world.run(20)
@@ -349,7 +350,7 @@ def test_two_hundred_incarnations_converge_to_one_value() -> None:
     assert [store.disk.record for store in replicas.stores] == before
 
 
-def test_the_context_of_two_hundred_actors_fits_its_token_whole() -> None:
+def test_a_context_of_two_hundred_actors_fits_in_its_token() -> None:
     context = context_of(written_by(200))
     assert decode_context(encode_context(context)) == context
 
@@ -365,7 +366,7 @@ def test_a_token_is_bounded_whatever_the_clock() -> None:
     assert sorted(context.clock) == sorted(newest)
 
 
-def test_what_a_shortened_context_leaves_out_is_kept_as_a_sibling_not_lost() -> None:
+def test_a_value_that_a_shortened_context_omits_is_kept_as_a_sibling() -> None:
     oldest = update(None, EMPTY_CONTEXT, make_actor(7, 1), 1, b"oldest", "", VALUE, 0, 0)
     record = sync(written_by(1_000), oldest)
     context = decode_context(encode_context(context_of(record)))

@@ -105,7 +105,7 @@ def test_a_context_that_outlives_its_register_is_caught() -> None:
 
 @pytest.mark.extended
 @always_writable
-def test_a_registers_context_still_fits_an_unchanged_key(conflicts: str) -> None:
+def test_a_registers_context_still_applies_to_an_unchanged_key(conflicts: str) -> None:
     cluster = TaggedCluster("conflicts=none")
     contexts = contexts_of_all_kinds(cluster)
     convert(cluster, conflicts)
@@ -177,7 +177,7 @@ def test_a_new_bucket_of_registers_changes_nothing_for_a_fallback() -> None:
 
 @pytest.mark.extended
 @always_writable
-def test_a_fallback_takes_a_context_from_well_after_the_change(conflicts: str) -> None:
+def test_a_fallback_accepts_a_context_from_well_after_the_change(conflicts: str) -> None:
     cluster = TaggedCluster("conflicts=none")
     call(cluster, "INCRBY @ 5")
     convert(cluster, conflicts)
@@ -235,7 +235,7 @@ def test_increments_after_the_change_stay(conflicts: str) -> None:
 
 
 @always_writable
-def test_a_copied_sketch_is_not_taken_for_a_registers(conflicts: str) -> None:
+def test_a_copied_sketch_is_not_mistaken_for_that_of_a_register(conflicts: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     context = context_after(cluster, "PFADD @ a b")
     assert not isinstance(call(cluster, f"PFADD @x c; RENAME @x @; KV.DEL @ CTX {context}"), Exception)
@@ -258,12 +258,12 @@ def set_conflicts(cluster: HoldingCluster, conflicts: str) -> None:
 
 
 def put_beside(cluster: HoldingCluster, node: int, value: bytes, **more: Any) -> None:
-    """A put that has seen nothing, and so replaces nothing."""
+    """Put a value with the empty context, which replaces nothing."""
     assert isinstance(cluster.put(node, b"k", value, context=EMPTY_CONTEXT, **more), PutResult)
 
 
 @pytest.mark.parametrize("here", [False, True])
-def test_a_hint_from_before_drops_no_sibling(here: bool) -> None:
+def test_a_hint_from_before_the_conversion_drops_no_sibling(here: bool) -> None:
     """`here`: its holder has become a replica meanwhile, and merges it into its own record."""
     cluster = HoldingCluster(5, strict=False)
     set_conflicts(cluster, "lww")
@@ -297,10 +297,10 @@ def test_a_hint_from_before_drops_no_sibling(here: bool) -> None:
 @pytest.mark.sources
 def test_a_hint_that_merges_by_the_old_setting_is_caught() -> None:
     with caught("hints-go-by-what-the-bucket-was"):
-        test_a_hint_from_before_drops_no_sibling(False)
+        test_a_hint_from_before_the_conversion_drops_no_sibling(False)
 
 
-def test_what_the_last_write_has_beaten_does_not_come_back() -> None:
+def test_a_value_that_lost_to_the_last_write_does_not_return() -> None:
     """The bucket kept siblings, then only the last write, and then siblings again."""
     cluster = HoldingCluster(3)
     put_beside(cluster, 1, b"first")

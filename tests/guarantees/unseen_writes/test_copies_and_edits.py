@@ -62,7 +62,9 @@ def outcomes(cluster: TaggedCluster, creation: str, other: str, read: str) -> se
     ],
     ids=["hashes", "strings", "two types", "sketches", "long"],
 )
-def test_one_of_two_copies_is_done(conflicts: str, creation: str, read: str, first: object, second: object) -> None:
+def test_only_one_of_two_concurrent_copies_succeeds(
+    conflicts: str, creation: str, read: str, first: object, second: object
+) -> None:
     assert outcomes(TaggedCluster(f"conflicts={conflicts}"), creation, "COPY @b @", read) == {
         (1, 0, first),
         (0, 1, second),
@@ -164,7 +166,7 @@ def test_a_copy_outlives_a_delete_that_has_not_arrived_from_another_region() -> 
     assert [cluster.call(node, on_numbered_key(0, "wait 500; GET @")) for node in (1, 2)] == [b"x", b"x"]
 
 
-def test_a_copy_does_without_a_replica_that_does_not_answer() -> None:
+def test_a_copy_succeeds_without_a_replica_that_does_not_answer() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_numbered_key(0, "SET @a x"))
     cluster.muted = {cluster.second}
@@ -176,7 +178,7 @@ def test_a_copy_does_without_a_replica_that_does_not_answer() -> None:
     "old", ["SET @ old PX 30", "SADD @ old; PEXPIRE @ 30", "INCR @; PEXPIRE @ 30", "INCR @; DEL @"]
 )
 @pytest.mark.parametrize(("creation", "read"), [("SET @a 7", "GET @"), ("HSET @a f 7", "HGET @ f")])
-def test_a_copy_outlives_a_value_that_has_just_ended(conflicts: str, old: str, creation: str, read: str) -> None:
+def test_a_copy_outlives_a_value_that_has_just_expired(conflicts: str, old: str, creation: str, read: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts} ttl=300")
     for number, (lifetime, ttl_s) in enumerate([("EXISTS @a", 300), ("EXPIRE @a 100", 100), ("PERSIST @a", -1)]):
         cluster.call(cluster.first, on_numbered_key(number, f"{creation}; {lifetime}; {old}; wait 40"))
@@ -184,7 +186,7 @@ def test_a_copy_outlives_a_value_that_has_just_ended(conflicts: str, old: str, c
         assert [cluster.call(cluster.second, on_numbered_key(number, line)) for line in lines] == [1, b"7", ttl_s]
 
 
-def test_one_of_two_new_entries_is_saved() -> None:
+def test_only_one_of_two_concurrently_created_entries_is_saved() -> None:
     cluster, saved = TaggedCluster("conflicts=lww"), dict[str, object]()
     for number, content_type in ((cluster.first, "text/csv"), (cluster.second, "text/plain")):
         ports = cluster.ports[number]
@@ -253,7 +255,7 @@ def test_a_saved_string_comes_before_a_racing_write_or_is_refused(
     assert found == {(True, saved), (False, refused)}
 
 
-def test_one_of_two_saved_strings_is_written_with_its_type_and_the_lifetime() -> None:
+def test_one_of_two_concurrently_saved_strings_is_written_with_its_type_and_ttl() -> None:
     cluster, found = TaggedCluster("conflicts=lww"), set()
     for number in range(10):
         cluster.call(cluster.first, on_numbered_key(number, "SET @ old EX 500"))
@@ -322,7 +324,7 @@ def test_an_added_member_does_not_bring_back_a_key(conflicts: str, removal: str,
 
 @every_kind
 @pytest.mark.parametrize("kind", ADDITIONS)
-def test_one_of_two_editors_creates_a_key(conflicts: str, kind: str) -> None:
+def test_only_one_of_two_editors_creates_a_key(conflicts: str, kind: str) -> None:
     cluster, found = TaggedCluster(f"conflicts={conflicts}"), set()
     for number in range(12):
         one = begin(cluster, cluster.first, 6, adding_member(number, kind, "a", exists=False))

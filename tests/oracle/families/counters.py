@@ -1,4 +1,4 @@
-"""Strings that are counted up."""
+"""Counters: strings that are incremented."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sets. SPOP takes all: what it chooses otherwise is random."""
+"""Sets. SPOP pops all members, because its choice is otherwise random."""
 
 from __future__ import annotations
 

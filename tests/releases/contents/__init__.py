@@ -1,4 +1,4 @@
-"""Something of everything that a release can store, and the check that it is all still there."""
+"""A sample of everything that a release can store, and the check that it is all still there."""
 
 from __future__ import annotations
 

@@ -59,6 +59,6 @@ class Transaction(Subject):
             assert db.mget("locks:account", "savings:account") == [b"60", b"40"]
 
     def check_backup(self, nodes, folder):
-        """A restore does not load half of it, also if the transaction left no traces."""
+        """A restore does not load half of a transaction, even if the transaction left no markers."""
         refused = nodes.attempt(CURRENT, "restore", folder, "--bucket", "savings")
         assert refused.returncode != 0 and "--accept-partial-transactions" in refused.stderr, refused.stderr

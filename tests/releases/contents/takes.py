@@ -1,4 +1,4 @@
-"""What commands leave behind that read and then write: edits of strings, pops and GETDEL."""
+"""The state that read-modify-write commands leave behind: edits of strings, pops and GETDEL."""
 
 from __future__ import annotations
 

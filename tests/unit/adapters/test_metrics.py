@@ -1,4 +1,4 @@
-"""The series that a node exports: that they can be read, that pages and dashboard name none that is not there."""
+"""The series that a node exports can be parsed, and the docs and dashboards name only series that exist."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def samples(given: Facts) -> dict[tuple[str, tuple[tuple[str, str], ...]], float
     return {(s.name, tuple(sorted(s.labels.items()))): s.value for family in families for s in family.samples}
 
 
-def test_regions_that_are_behind() -> None:
+def test_lagging_regions_are_exported() -> None:
     us = {"delay_ms": 81.0, "hints": 0, "hints_s": 0.0}
     ap = {"delay_ms": 150.0, "hints": 7, "hints_s": 90.5}
     found = samples(facts(regions={"us": us, "ap": ap, "sa": {"delay_ms": None, "hints": 0, "hints_s": 0.0}}))
@@ -75,7 +75,7 @@ def test_regions_that_are_behind() -> None:
     assert b"region" not in Metrics(facts).scrape()[1], "where there is one, no series names it"
 
 
-def test_what_is_scraped_says_what_the_node_knows() -> None:
+def test_scraped_values_match_the_nodes_state() -> None:
     found = samples(facts())
     assert found["quorate_requests_total", (("kind", "get"), ("result", "ok"))] == 3
     assert found["quorate_requests_total", (("kind", "put"), ("result", "unknown"))] == 0
@@ -96,7 +96,7 @@ def test_a_fenced_node_is_not_up() -> None:
     assert samples(facts(state="fenced"))["quorate_up", ()] == 0
 
 
-def test_histograms_are_cumulative_and_end_with_everything() -> None:
+def test_histograms_are_cumulative_and_end_with_the_total() -> None:
     found = samples(facts())
     buckets = [
         (float(dict(labels)["le"]), value)
@@ -121,7 +121,7 @@ def test_names_follow_the_conventions() -> None:
         assert not series.advice or series.advice.endswith("."), series.name
 
 
-def test_the_grafana_dashboard_names_series_that_there_are() -> None:
+def test_the_grafana_dashboard_names_only_existing_series() -> None:
     known = {series.name for series in SERIES} | {
         series.name + suffix
         for series in SERIES

@@ -1,4 +1,4 @@
-"""Where members are looked for that are not where the ring says."""
+"""Where a node looks for members that are not at their address in the ring."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from quorate.adapters.transport.roster import MeetingPlaces
 PLACES = ["a:1", "b:1", "c:1"]
 
 
-def test_every_other_attempt_goes_to_the_next_place() -> None:
+def test_every_second_attempt_tries_the_next_address() -> None:
     meeting = MeetingPlaces(PLACES)
     tried = [meeting.next(1, failures, ()) for failures in range(8)]
     assert tried[::2] == [""] * 4, "the ring may be right"
@@ -15,7 +15,7 @@ def test_every_other_attempt_goes_to_the_next_place() -> None:
     assert MeetingPlaces([]).next(1, 1, ()) == ""
 
 
-def test_places_of_connected_members_are_left_out() -> None:
+def test_addresses_of_connected_members_are_skipped() -> None:
     meeting = MeetingPlaces(PLACES)
     assert {meeting.next(1, failures, ("a:1", "c:1")) for failures in (1, 3, 5)} == {"b:1"}
     assert meeting.next(1, 1, PLACES) == ""

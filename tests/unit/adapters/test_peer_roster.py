@@ -1,4 +1,4 @@
-"""Who may be connected with: members, guests from newer rings, and those that linger."""
+"""Which nodes may connect: members, guests from newer rings, and departing members that still hand over data."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_members_are_admitted_under_their_own_id_only() -> None:
     assert not made.admits(msgspec.structs.replace(MEMBERS[1], id="ab" * 16))
 
 
-def test_a_guest_has_a_number_above_all_and_was_never_removed() -> None:
+def test_a_guest_needs_a_number_above_all_members_and_must_not_have_been_removed() -> None:
     made = roster()
     made.change(MEMBERS, gone(5), [])
     assert made.admits(make_member(6))
@@ -38,7 +38,7 @@ def test_a_guest_has_a_number_above_all_and_was_never_removed() -> None:
     assert not made.admits(msgspec.structs.replace(make_member(6), id=member_id(5)))
 
 
-def test_a_node_without_a_ring_place_counts_itself_among_the_known() -> None:
+def test_a_node_outside_the_ring_counts_itself_as_known() -> None:
     made = Roster(7)
     made.change(MEMBERS, [], [])
     assert made.own is None and not made.admits(make_member(6)) and made.admits(make_member(8))
@@ -77,7 +77,7 @@ def test_a_removed_member_loses_its_place_unless_it_lingers() -> None:
     assert made.peer(2) is None
 
 
-def test_who_lingers_may_come_back_as_long_as_it_does() -> None:
+def test_a_departing_member_may_reconnect_until_it_has_finished() -> None:
     made = roster()
     made.change(MEMBERS[:1], gone(2), [2])
     made.part(2)
@@ -89,7 +89,7 @@ def test_who_lingers_may_come_back_as_long_as_it_does() -> None:
     assert made.peer(2) is None and not made.admits(MEMBERS[1])
 
 
-def test_who_lingers_need_not_have_been_known_as_a_member() -> None:
+def test_a_departing_member_need_not_have_been_known_as_a_member() -> None:
     made = roster(MEMBERS[:1])
     made.change(MEMBERS[:1], gone(2), [2])
     assert made.admits(MEMBERS[1])
@@ -103,15 +103,15 @@ def test_a_guest_that_has_departed_lingers_under_its_own_id_only() -> None:
     assert made.admits(make_member(5))
 
 
-def test_a_member_that_was_exchanged_loses_its_place() -> None:
+def test_a_replaced_member_loses_its_place() -> None:
     made = roster()
     other = msgspec.structs.replace(MEMBERS[1], id="ab" * 16)
     assert made.change([MEMBERS[0], other, MEMBERS[2]], [], []) == [2]
     assert made.peer(2) == other
 
 
-def test_a_member_whose_plan_was_taken_back_loses_its_place() -> None:
-    """It is not connected as what it was; it may come again, as somebody that we do not know."""
+def test_a_member_whose_plan_was_aborted_loses_its_place() -> None:
+    """It loses its connection as that member, but may reconnect as an unknown node."""
     made = roster([*MEMBERS, make_member(4)])
     assert made.change(MEMBERS, [], []) == [4]
     assert made.peer(4) is None and made.admits(make_member(4))

@@ -44,7 +44,7 @@ def rows_in(copy: Path) -> dict[Space, int]:
 
 
 @pytest.mark.slow
-def test_copies_under_load_have_all_that_was_written_before(engine: RocksDbEngine, tmp_path: Path) -> None:
+def test_copies_under_load_include_all_earlier_writes(engine: RocksDbEngine, tmp_path: Path) -> None:
     written = 0
     stop, wrote = threading.Event(), threading.Event()
 
@@ -165,7 +165,7 @@ def test_a_copy_has_no_secrets_of_the_cluster(engine: RocksDbEngine, tmp_path: P
     assert kinds == {"CURRENT", "MANIFEST", "rocksdict"}
 
 
-def test_what_was_replaced_can_be_purged_from_the_disk(tmp_path: Path) -> None:
+def test_replaced_values_can_be_purged_from_the_disk(tmp_path: Path) -> None:
     """A detached copy must not keep the secrets of its original."""
     secret = os.urandom(32).hex().encode()
     for value in (secret, b"another"):

@@ -63,7 +63,7 @@ def write_and_be_killed(path: Path) -> str:
 
 
 def abandon(engine: RocksDbEngine) -> None:
-    """As the end of a process: no close, no marker."""
+    """Abandon the engine as a dying process does: no close, and no marker."""
     engine._syncer.stop()
     engine._release()
 
@@ -73,7 +73,7 @@ def newest_log(path: Path) -> Path:
 
 
 def pretend_reboot(path: Path) -> None:
-    """The machine remembers nothing."""
+    """Clear the machine's memory, as a reboot does."""
     high_water_mark_file(path).unlink()
 
 
@@ -110,7 +110,7 @@ def test_a_reboot_after_a_clean_stop_loses_nothing(tmp_path: Path, loop: asyncio
 
 
 @pytest.mark.sources
-def test_without_memory_to_write_to_an_unclean_stop_is_suspected(
+def test_without_shared_memory_an_unclean_stop_is_treated_as_suspect(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(high_water_mark, "MEMORY", tmp_path / "absent")
@@ -151,7 +151,7 @@ def test_posix_shared_memory_tells_a_crash_from_an_older_copy(
 
 @pytest.mark.extended
 def test_possible_loss_is_repeated_until_a_sync_is_done(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
-    """A node that stops before it could act on the finding, even properly, learns it again."""
+    """A node that stops, even cleanly, before it has acted on the finding gets it again."""
     write_and_be_killed(tmp_path / "n1")
     pretend_reboot(tmp_path / "n1")
     opened(tmp_path / "n1", loop).close()
@@ -168,7 +168,7 @@ def test_possible_loss_is_repeated_until_a_sync_is_done(tmp_path: Path, loop: as
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("damage", ["flip", "cut", "flip-last"])
 def test_a_torn_log_gives_a_prefix_of_the_writes(tmp_path: Path, loop: asyncio.AbstractEventLoop, damage: str) -> None:
-    """No wrong value, the node starts, and is told that writes are missing, however the log looks."""
+    """Whatever the log looks like, the node starts, returns no wrong value, and learns that writes are missing."""
     write_and_be_killed(tmp_path / "n1")
     log = newest_log(tmp_path / "n1")
     content = bytearray(log.read_bytes())
@@ -187,10 +187,10 @@ def test_a_torn_log_gives_a_prefix_of_the_writes(tmp_path: Path, loop: asyncio.A
     engine.close()
 
 
-def test_a_store_that_lost_its_end_after_a_clean_stop_is_found_out(
+def test_a_store_that_lost_its_last_writes_after_a_clean_stop_is_detected(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
-    """The directory of yesterday with the marker of today: the sequence number tells."""
+    """An old directory with a current marker is detected by its sequence number."""
     engine = opened(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"v")])
     engine.close()
@@ -243,7 +243,7 @@ def put_back(path: Path, copy: Path) -> None:
 def test_a_copy_of_a_store_in_use_may_have_lost_writes(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, how: str
 ) -> None:
-    """Its files are whole, and all that it knows of itself agrees."""
+    """The copy's files are intact and consistent with each other."""
     engine = opened(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"1")])
     sync(engine, loop)
@@ -260,7 +260,7 @@ def test_a_copy_of_a_store_in_use_may_have_lost_writes(
     again.close()
 
 
-def test_a_copy_of_a_closed_store_is_known_where_the_store_has_lived_on(
+def test_a_copy_of_a_closed_store_is_detected_where_the_original_has_run_since(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
     engine = opened(tmp_path / "n1", loop)
@@ -298,7 +298,7 @@ def interrupted(*_arguments: object) -> None:
 
 
 @pytest.mark.extended
-def test_a_copy_is_known_if_another_store_starts_while_it_is_put_back(
+def test_a_copy_is_detected_even_if_another_store_starts_while_it_is_restored(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
     opened(tmp_path / "n1", loop).close()
@@ -314,7 +314,7 @@ def test_a_copy_is_known_if_another_store_starts_while_it_is_put_back(
 
 
 @pytest.mark.sources
-def test_old_marks_of_stores_that_are_gone_are_removed(
+def test_markers_of_deleted_stores_are_removed(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "memory").mkdir()
@@ -330,7 +330,7 @@ def test_old_marks_of_stores_that_are_gone_are_removed(
     assert [high_water_mark_file(store).exists() for store in stores] == [True, False, True]
 
 
-def test_a_file_of_another_user_is_no_witness(
+def test_a_marker_file_of_another_user_is_ignored(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     opened(tmp_path / "n1", loop).close()

@@ -103,7 +103,7 @@ def test_a_disk_that_is_full_at_the_start_leaves_the_marker_alone(
 
 
 def test_a_failed_write_is_final_even_if_the_disk_recovers(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
-    """RocksDB resumes by itself when there is space again; the node must not, before someone has looked."""
+    """RocksDB resumes automatically when there is space again. The node must not, until an operator has checked it."""
     engine = opened(tmp_path / "n1", loop)
 
     def fail(_batch: WriteBatch) -> None:
@@ -145,7 +145,7 @@ class FailingOnce:
 def test_a_failed_sync_is_final_and_remembered(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A file that failed to sync once may claim success later; nobody is told so."""
+    """A file that failed to sync once may claim success later, which must not be passed on."""
     engine = opened(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"v")])
     disk = FailingOnce(engine._database)
@@ -169,7 +169,7 @@ def test_a_failed_sync_is_final_and_remembered(
 
 
 @pytest.mark.slow
-def test_a_directory_in_use_is_refused_by_name(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
+def test_a_directory_in_use_is_refused_with_its_path(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
     engine = opened(tmp_path / "n1", loop)
     marker = (tmp_path / "n1" / MARKER_NAME).read_bytes()
     with pytest.raises(StartupError, match=r"n1 is in use"):

@@ -95,7 +95,7 @@ def test_the_first_failure_is_final(bench: Bench) -> None:
     assert bench.disk.begun._value == 1, "no second try"
 
 
-def test_a_failed_write_overtakes_a_sync_that_runs(bench: Bench) -> None:
+def test_a_failed_write_is_reported_before_a_running_sync(bench: Bench) -> None:
     bench.request("a")
     assert bench.disk.begun.acquire(timeout=20)
     bench.syncer.fail(BROKEN)
@@ -106,7 +106,7 @@ def test_a_failed_write_overtakes_a_sync_that_runs(bench: Bench) -> None:
     assert bench.failures == [BROKEN]
 
 
-def test_stopping_answers_what_waits(bench: Bench) -> None:
+def test_stopping_answers_the_waiting_requests(bench: Bench) -> None:
     for name in "abc":
         bench.disk.allowed.release()
         bench.request(name)

@@ -1,4 +1,4 @@
-"""The marker of unclean stops: complete or not believed, whatever happens to its file."""
+"""The marker of unclean stops is either complete or ignored, whatever happens to its file."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ OPEN = Marker("open", incarnation=2, before=1, sequence=7, suspect=False)
 CLOSED = Marker("closed", incarnation=3, before=2, sequence=12, suspect=True, witness=Witness.SILENT)
 
 
-def test_what_is_written_is_read(tmp_path: Path) -> None:
+def test_a_written_marker_is_read_back(tmp_path: Path) -> None:
     assert read_marker(tmp_path) is None
     for marker in (OPEN, CLOSED):
         write_marker(tmp_path, marker)
@@ -24,7 +24,7 @@ def test_what_is_written_is_read(tmp_path: Path) -> None:
 
 
 @pytest.mark.extended
-def test_no_flipped_byte_and_no_truncation_is_believed(tmp_path: Path) -> None:
+def test_a_marker_with_a_flipped_byte_or_truncation_is_ignored(tmp_path: Path) -> None:
     write_marker(tmp_path, CLOSED)
     file = tmp_path / MARKER_NAME
     pristine = file.read_bytes()
@@ -58,7 +58,7 @@ def test_a_full_disk_leaves_the_old_marker(tmp_path: Path, monkeypatch: pytest.M
     assert [file.name for file in tmp_path.iterdir()] == [MARKER_NAME]
 
 
-def test_the_content_is_synced_before_it_gets_its_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_content_is_synced_before_the_rename(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     events: list[str] = []
     real_sync, real_replace = os.fsync, Path.replace
 

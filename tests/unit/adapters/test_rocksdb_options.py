@@ -29,7 +29,7 @@ def open_engine(path: Path) -> RocksDbEngine:
 
 
 def bytes_read() -> int:
-    """By this process, from files in the page cache too."""
+    """Return the bytes that this process has read, including those from the page cache."""
     return int(Path("/proc/self/io").read_text().split()[1])
 
 
@@ -70,7 +70,7 @@ def test_several_small_memtables_make_one_table(tmp_path: Path) -> None:
     assert flushes[0]["num_memtables"] >= 4
 
 
-def test_what_flushes_write_is_limited(tmp_path: Path) -> None:
+def test_the_write_rate_of_flushes_is_limited(tmp_path: Path) -> None:
     """A flush that may write as fast as it can takes a core for half a second, at all replicas at once."""
     RocksDbEngine(tmp_path, lambda call: call()).close()
     (limiter,) = options_of(tmp_path, "rate_limiter")
@@ -86,7 +86,7 @@ def test_every_memtable_has_a_filter_of_whole_keys(tmp_path: Path) -> None:
 
 
 def options_of(path: Path, name: str) -> list[str]:
-    """What RocksDB says that it runs with: of the database, or of each space."""
+    """Return the options that RocksDB reports for the database, or for each space."""
     lines = (path / DATABASE_NAME / "LOG").read_text().splitlines()
     found = [line.split()[-1] for line in lines if f"Options.{name}:" in line]
     assert found
@@ -94,6 +94,6 @@ def options_of(path: Path, name: str) -> list[str]:
 
 
 def events_of(path: Path) -> list[dict[str, Any]]:
-    """What RocksDB has told its own log, as structures."""
+    """Return the structured events in RocksDB's own log."""
     lines = (path / DATABASE_NAME / "LOG").read_text().splitlines()
     return [json.loads(line.split("EVENT_LOG_v1 ")[1]) for line in lines if "EVENT_LOG_v1 " in line]

@@ -22,7 +22,7 @@ def nicenesses() -> dict[str, set[int]]:
     return found
 
 
-def test_they_are_nicer_than_the_loop(tmp_path: Path) -> None:
+def test_background_threads_have_a_lower_priority_than_the_loop(tmp_path: Path) -> None:
     before = nicenesses()["others"]
     engine = RocksDbEngine(tmp_path, lambda callback: callback())
     try:
@@ -32,7 +32,7 @@ def test_they_are_nicer_than_the_loop(tmp_path: Path) -> None:
         engine.close()
 
 
-def test_an_engine_lowers_them_as_it_opens(tmp_path: Path) -> None:
+def test_an_engine_lowers_its_threads_priority_when_it_opens(tmp_path: Path) -> None:
     engine = RocksDbEngine(tmp_path, lambda callback: callback())
     try:
         assert nicenesses()["rocksdb"] == {NICENESS}

@@ -71,7 +71,7 @@ def contents(store: Path) -> dict[bytes, bytes]:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("how", ["flip", "cut", "delete"])
 @pytest.mark.parametrize("layer", [0, 1])
-def test_a_damaged_table_costs_only_what_it_may_have_held(store: Path, layer: int, how: str) -> None:
+def test_a_damaged_table_loses_only_the_keys_that_it_may_have_held(store: Path, layer: int, how: str) -> None:
     harm(table(store, layer), how)
     _, gaps = salvage(store)
     found = contents(store)
@@ -86,7 +86,7 @@ def test_a_damaged_table_costs_only_what_it_may_have_held(store: Path, layer: in
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("how", ["flip", "cut", "delete"])
 @pytest.mark.parametrize("name", ["MANIFEST-*", "CURRENT"])
-def test_a_damaged_list_of_tables_costs_nothing(store: Path, name: str, how: str) -> None:
+def test_a_damaged_list_of_tables_loses_nothing(store: Path, name: str, how: str) -> None:
     harm(next(store.glob(f"rocksdb/{name}")), how)
     with pytest.raises(DamagedStore), opened(store):
         pass

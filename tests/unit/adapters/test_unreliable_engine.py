@@ -1,4 +1,4 @@
-"""The engine that lies tells the truth about its lies: what a crash loses, keeps, and reports."""
+"""The unreliable engine, a test double, loses, keeps and reports exactly what it should after a crash."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def test_a_killed_process_loses_nothing() -> None:
     assert heir.unsynced_batches == 3, "a later loss of power can still take them"
 
 
-def test_a_loss_of_power_takes_everything_unsynced() -> None:
+def test_a_power_loss_drops_all_unsynced_writes() -> None:
     engine, _ = with_five_batches()
     heir = engine.crash(lose_unsynced=True)
     assert keys(heir) == [b"0", b"1", b"last"]
@@ -129,7 +129,7 @@ def test_two_overlapping_syncs_never_make_more_durable_than_they_cover() -> None
     assert keys(engine.crash(lose_unsynced=True)) == [b"1", b"2"]
 
 
-def test_the_dead_answer_nothing() -> None:
+def test_a_crashed_engine_calls_no_callbacks() -> None:
     scheduler = ManualScheduler()
     engine = UnreliableEngine(scheduler)
     put(engine, b"k")
@@ -159,7 +159,7 @@ def test_a_clean_stop_makes_everything_durable() -> None:
     assert len(keys(heir.crash(lose_unsynced=True))) == 6
 
 
-def test_a_crash_after_a_clean_stop_is_one() -> None:
+def test_a_crash_after_a_clean_stop_counts_as_a_crash() -> None:
     engine, _ = with_five_batches()
     engine.close()
     assert engine.crash(lose_unsynced=True).report.clean
@@ -244,7 +244,7 @@ def test_a_flipped_byte_shows_in_the_value() -> None:
     assert not engine.flip_byte(Space.DATA, b"absent", 0)
 
 
-def test_free_fraction_is_what_was_set() -> None:
+def test_free_fraction_returns_the_configured_value() -> None:
     engine, _ = with_five_batches()
     engine.set_free_fraction(0.01)
     assert engine.free_fraction() == engine.crash(lose_unsynced=False).free_fraction() == 0.01
@@ -265,8 +265,8 @@ EVENTS = st.lists(
 @pytest.mark.extended
 @examples(40)
 @given(events=EVENTS)
-def test_crashes_leave_what_a_list_of_states_says(events: list[tuple[str, object]]) -> None:
-    """The brute-force twin keeps the whole state after every batch, and how many of them are durable."""
+def test_crashes_leave_the_states_that_a_model_predicts(events: list[tuple[str, object]]) -> None:
+    """The reference model keeps the whole state after every batch, and how many batches are durable."""
     scheduler = ManualScheduler()
     engine = UnreliableEngine(scheduler)
     states: list[dict[bytes, bytes | None]] = [{}]

@@ -1,4 +1,4 @@
-"""Logins: who is let in, how guessing is slowed down, and what the audit log says about it."""
+"""Logins: which clients are admitted, how guessing is slowed down, and what the audit log records."""
 
 from __future__ import annotations
 
@@ -54,14 +54,14 @@ class LockTable:
         done(work())
 
     def check(self, name: str, password: str, address: str = HERE) -> list[Outcome]:
-        """What has been answered; it grows if that takes time."""
+        """Return the list of answers, which grows as delayed ones arrive."""
         found: list[Outcome] = []
         self.logins.check(name.encode(), password.encode(), address, found.append)
         return found
 
 
 def name_of(outcomes: list[Outcome]) -> str:
-    """The user who was let in by the one answer that there is."""
+    """Return the user that the only answer has admitted."""
     [outcome] = outcomes
     assert isinstance(outcome, Login), outcome
     return outcome.account.name
@@ -108,7 +108,7 @@ def test_a_random_password_needs_no_slow_hash() -> None:
     assert lock_table.check("shop", "guess", ELSEWHERE) == [] and lock_table.hashes == 1
 
 
-def test_whoever_guesses_cannot_keep_applications_out() -> None:
+def test_a_client_that_guesses_passwords_cannot_lock_out_applications() -> None:
     lock_table = LockTable()
     lock_table.logins.renew({"shop": User(passwords=[hash_random(b"random", bytes(SALT_BYTES))])})
     for number in range(1_000):
@@ -122,7 +122,7 @@ def test_an_unknown_user_takes_as_long_as_a_known_one() -> None:
     assert lock_table.hashes == 1
 
 
-def test_what_waits_to_be_hashed_is_bounded() -> None:
+def test_the_queue_of_passwords_to_hash_is_bounded() -> None:
     lock_table = LockTable(held=True)
     for number in range(HASHES_WAITING_MAX):
         assert lock_table.check("shop", f"guess {number}", f"10.0.{number}.1:1") == []
@@ -131,8 +131,9 @@ def test_what_waits_to_be_hashed_is_bounded() -> None:
     assert lock_table.check("default", "sesame") == [DEFAULT], "this takes no hash"
 
 
-def test_guessing_from_many_addresses_keeps_nobody_out() -> None:
-    """Strangers want more passwords hashed than can be, from ten addresses. People who come from others get in."""
+def test_guessing_from_many_addresses_locks_no_client_out() -> None:
+    """Attackers at ten addresses request more hashes than the node can compute. Clients at other addresses still log
+    in."""
     lock_table = LockTable(held=True)
     mistyped = [lock_table.check("shop", f"typo {number}", ELSEWHERE) for number in range(2)]
     lock_table.release()
@@ -157,7 +158,7 @@ def test_guessing_from_many_addresses_keeps_nobody_out() -> None:
     assert name_of(again) == "anna", "who mistyped a password is not taken for a guesser"
 
 
-def test_whoever_waits_too_long_for_the_hashing_is_refused() -> None:
+def test_a_login_that_waits_too_long_for_hashing_is_refused() -> None:
     lock_table = LockTable(held=True)
     lock_table.check("shop", "guess", HERE)
     late = lock_table.check("shop", "another guess", HERE)
@@ -182,7 +183,7 @@ def guesses_in(lock_table: LockTable, seconds: int, address: str = HERE) -> int:
     return tries
 
 
-def test_guessing_is_slow_and_harms_nobody_else() -> None:
+def test_guessing_is_slowed_down_without_affecting_other_clients() -> None:
     lock_table = LockTable()
     assert lock_table.check("default", "sesame") == [DEFAULT]
     assert guesses_in(lock_table, 60) <= FREE_FAILURES + 60_000 / FAILURE_MS + 2
@@ -203,7 +204,7 @@ def test_many_guesses_at_once_are_not_faster() -> None:
     assert FREE_FAILURES < found.count([WRONG]) <= FREE_FAILURES + 60_000 / FAILURE_MS + 1
 
 
-def test_whoever_waits_long_enough_begins_anew() -> None:
+def test_the_penalty_for_guessing_expires() -> None:
     lock_table = LockTable()
     for number in range(FREE_FAILURES):
         assert lock_table.check("default", f"guess {number}") == [WRONG]
@@ -219,7 +220,7 @@ def test_right_passwords_never_slow_an_address_down() -> None:
         assert name_of(lock_table.check(f"user{number}", PASSWORD)) == f"user{number}"
 
 
-def test_one_site_is_one_address_and_sites_take_bounded_memory() -> None:
+def test_a_network_prefix_counts_as_one_address_and_prefixes_use_bounded_memory() -> None:
     lock_table = LockTable()
     for number in range(FREE_FAILURES):
         assert lock_table.check("default", "guess", f"2001:db8::{number}:5000") == [WRONG]
@@ -230,7 +231,7 @@ def test_one_site_is_one_address_and_sites_take_bounded_memory() -> None:
     assert len(lock_table.logins._forgiven_ms) <= ADDRESSES_MAX
 
 
-def test_changes_of_users_hold_for_who_is_logged_in() -> None:
+def test_changes_of_users_apply_to_logged_in_clients() -> None:
     lock_table = LockTable()
     [old] = lock_table.check("shop", PASSWORD)
     assert isinstance(old, Login) and lock_table.logins.renewed(old) is not None
@@ -247,7 +248,7 @@ def test_changes_of_users_hold_for_who_is_logged_in() -> None:
     assert lock_table.logins.renewed(DEFAULT) == DEFAULT
 
 
-def test_a_user_that_changes_while_its_password_is_hashed() -> None:
+def test_a_user_may_change_while_its_password_is_hashed() -> None:
     lock_table = LockTable(held=True)
     found = lock_table.check("shop", PASSWORD)
     lock_table.logins.renew({})
@@ -259,7 +260,7 @@ def lines(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [record.getMessage() for record in caplog.records if record.name == "quorate.audit"]
 
 
-def test_a_flood_of_wrong_passwords_is_a_few_lines(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_flood_of_wrong_passwords_logs_only_a_few_lines(caplog: pytest.LogCaptureFixture) -> None:
     lock_table = LockTable()
     for number in range(1_000):
         lock_table.check("default", f"guess {number}", f"10.0.0.1:{number}")
@@ -273,7 +274,7 @@ def test_a_flood_of_wrong_passwords_is_a_few_lines(caplog: pytest.LogCaptureFixt
 
 
 @pytest.mark.extended
-def test_a_flood_from_everywhere_is_bounded_too(caplog: pytest.LogCaptureFixture) -> None:
+def test_the_log_of_a_flood_from_many_addresses_is_bounded_too(caplog: pytest.LogCaptureFixture) -> None:
     lock_table = LockTable()
     for number in range(3 * KINDS_MAX):
         lock_table.check(f"user{number}\n", "guess", f"10.0.{number >> 8}.{number & 255}:1")
@@ -283,7 +284,7 @@ def test_a_flood_from_everywhere_is_bounded_too(caplog: pytest.LogCaptureFixture
     assert not any("\n" in line for line in found)
 
 
-def test_who_logs_in_with_the_old_password_can_be_found(caplog: pytest.LogCaptureFixture) -> None:
+def test_logins_with_the_old_password_are_logged(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     lock_table = LockTable()
     lock_table.logins.renew({"shop": User(passwords=[hashed(), hashed("another password", 2)])})

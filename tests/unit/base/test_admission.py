@@ -49,7 +49,7 @@ class Load:
         return self.admission.take(wanted, self.now_ms) if wanted else 0
 
 
-def test_without_foreground_background_work_gets_to_full_speed() -> None:
+def test_background_work_reaches_full_speed_without_client_requests() -> None:
     load = Load()
     granted = [load.window(0.0, requests=0) for _ in range(40)]
     assert load.admission.rate_per_s == RATE_MAX_PER_S
@@ -76,7 +76,7 @@ def test_the_rate_halves_while_p99_is_above_one_and_a_half_times_the_usual_and_r
 
 
 @pytest.mark.parametrize(("slow", "halves"), [(1, False), (2, False), (3, True)])
-def test_it_is_the_99th_percentile_that_counts(slow: int, halves: bool) -> None:
+def test_the_rate_follows_the_99th_percentile(slow: int, halves: bool) -> None:
     load = Load()
     for _ in range(50):
         load.window(2.0, requests=300)
@@ -87,7 +87,7 @@ def test_it_is_the_99th_percentile_that_counts(slow: int, halves: bool) -> None:
     assert (load.admission.rate_per_s < before) is halves
 
 
-def test_what_is_usual_is_known_before_background_work_begins_and_an_idle_rate_does_not_grow() -> None:
+def test_the_usual_latency_is_measured_before_background_work_begins_and_an_idle_rate_does_not_grow() -> None:
     load = Load()
     for _ in range(20):
         load.window(2.0, wanted=0)
@@ -98,7 +98,7 @@ def test_what_is_usual_is_known_before_background_work_begins_and_an_idle_rate_d
 
 
 def test_a_noisy_machine_does_not_starve_background_work() -> None:
-    """Two windows in five are disturbed by something else: a cluster's 10,000 hints are home in 10 s all the same."""
+    """Something else disturbs two windows in five. A cluster's 10,000 hints are still delivered in 10 s."""
     load = Load()
     for number in range(200):
         load.window(10.0 if number % 5 < 2 else 2.0)
@@ -106,7 +106,7 @@ def test_a_noisy_machine_does_not_starve_background_work() -> None:
     assert 4 * granted >= 10_000, "four nodes keep the hints of a fifth"
 
 
-def test_when_the_foreground_ends_background_work_need_not_climb_from_the_bottom() -> None:
+def test_background_work_speeds_up_quickly_when_client_requests_end() -> None:
     load = Load()
     for _ in range(40):
         load.window(2.0)
@@ -127,7 +127,7 @@ def test_history_and_samples_are_bounded() -> None:
     assert len(load.admission._samples) <= 512
 
 
-def test_no_more_is_granted_than_wanted_nor_than_one_burst_after_a_long_pause() -> None:
+def test_a_grant_exceeds_neither_the_request_nor_one_burst_after_a_long_pause() -> None:
     admission = BackgroundAdmission(0.0)
     assert admission.take(0, 3_600_000.0) == 0
     assert admission.take(3, 3_600_000.0) == 3
@@ -144,7 +144,7 @@ def serve(limit: ConcurrencyLimit, begin_ms: float, latency_ms: float, in_flight
     return end_ms
 
 
-def test_the_limit_shrinks_to_what_is_in_flight_when_most_are_late_and_recovers() -> None:
+def test_the_limit_shrinks_to_the_requests_in_flight_when_most_are_late_and_recovers() -> None:
     limit = ConcurrencyLimit(8_192, 0.0)
     now_ms = serve(limit, 0.0, 500.0, in_flight=1_000)
     assert limit.limit == 800
@@ -163,7 +163,7 @@ def test_a_few_slow_requests_on_an_idle_node_do_not_shrink_the_limit(in_flight: 
     assert limit.limit == 8_192
 
 
-def test_half_of_the_requests_being_late_is_not_most() -> None:
+def test_the_limit_stays_if_only_half_of_the_requests_are_late() -> None:
     limit = ConcurrencyLimit(1_000, 0.0)
     for latency_ms in (500.0, 1.0):
         limit.on_done(latency_ms, 0.0 if latency_ms > 1 else LIMIT_WINDOW_MS, 900)

@@ -53,7 +53,7 @@ def test_all_members_use_the_raised_level_and_keep_it():
     assert cluster.nodes[1].view.metadata.level == FEATURE_LEVEL_MAX
 
 
-def test_a_member_with_an_older_program_holds_the_level():
+def test_a_member_with_an_older_version_blocks_raising_the_level():
     cluster = MembershipCluster(level=FEATURE_LEVEL_MIN)
     run_the_previous_release(cluster.nodes[3])
     refused = raised(cluster)
@@ -63,7 +63,7 @@ def test_a_member_with_an_older_program_holds_the_level():
     assert shown["supported"] == {"n1": FEATURE_LEVEL_MAX, "n2": FEATURE_LEVEL_MAX, "n3": FEATURE_LEVEL_MIN}
 
 
-def test_a_member_that_is_down_holds_the_level():
+def test_a_member_that_is_down_blocks_raising_the_level():
     """It may come back with an older program."""
     cluster = MembershipCluster(level=FEATURE_LEVEL_MIN)
     cluster.kill(3)

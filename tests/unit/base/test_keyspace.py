@@ -47,7 +47,7 @@ def test_slots_are_those_of_redis_cluster(name: bytes, slot: int) -> None:
 
 @examples(30)
 @given(st.binary(max_size=64).filter(lambda data: b"{" not in data))
-def test_a_slot_is_the_crc_by_definition(name: bytes) -> None:
+def test_slots_match_the_crc_definition(name: bytes) -> None:
     assert slot_of_name(name) == slot_bit_by_bit(name)
 
 
@@ -93,7 +93,7 @@ names = tricky | st.binary(max_size=KEY_BYTES_MAX)
 
 @examples(30)
 @given(names)
-def test_each_name_is_the_only_one_of_its_key(name: bytes) -> None:
+def test_each_key_has_exactly_one_name(name: bytes) -> None:
     """So its slot is the one that cluster clients compute from what they send."""
     assert canonical_name(*split_name(name)) == name
 

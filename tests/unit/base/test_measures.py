@@ -45,7 +45,7 @@ def test_quantiles_are_those_of_a_sorted_list_and_at_most_a_quarter_too_high(
     ("latency_ms", "index"),
     [(0.0, 0), (LOWEST_MS / 2, 0), (LOWEST_MS, 0), (BOUNDS_MS[-1] * 0.999, BUCKETS - 2), (1e9, BUCKETS - 1)],
 )
-def test_what_lies_outside_goes_to_the_ends(latency_ms: float, index: int) -> None:
+def test_values_out_of_range_fall_into_the_outermost_buckets(latency_ms: float, index: int) -> None:
     histogram = LatencyHistogram()
     histogram.record(latency_ms, 8)
     assert [i for i, count in enumerate(histogram.counts) if count] == [index]
@@ -60,11 +60,11 @@ def test_each_bucket_begins_where_the_last_one_ended() -> None:
         assert histogram.counts[index : index + 2] == [1, 1]
 
 
-def test_no_requests_have_no_latency() -> None:
+def test_an_empty_histogram_has_no_latency() -> None:
     assert quantile_ms([0] * BUCKETS, 0.5) is None
 
 
-def test_lately_forgets_what_is_older_than_two_windows() -> None:
+def test_recent_figures_drop_samples_older_than_two_windows() -> None:
     histogram = LatencyHistogram()
     recent = RecentLatencies(histogram, 0.0)
     histogram.record(100.0)
@@ -79,5 +79,5 @@ def test_lately_forgets_what_is_older_than_two_windows() -> None:
     }  # fmt: skip
 
 
-def test_every_result_is_there_from_the_beginning() -> None:
+def test_every_result_has_a_counter_from_the_start() -> None:
     assert Measures(0.0).requests() == {"get": dict.fromkeys(GET_RESULTS, 0), "put": dict.fromkeys(PUT_RESULTS, 0)}

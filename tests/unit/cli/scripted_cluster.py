@@ -44,7 +44,7 @@ def under_way(version: int, plan: str, stage: str = "read old", left: int = 100,
 
 
 class Cluster:
-    """Some nodes that tell the same story: `transfers` is told line by line, the last one again and again."""
+    """Nodes that all send the replies in `transfers` in order, and repeat the last."""
 
     def __init__(self, nodes: int = 1) -> None:
         self.version = 1

@@ -15,7 +15,7 @@ Script = Callable[[list[bytes]], bytes]
 
 
 class ScriptedNode:
-    """Answers each command with what the script gives; empty: close the connection."""
+    """Answers each command with the script's reply. An empty reply closes the connection."""
 
     def __init__(self, script: Script) -> None:
         self._script = script

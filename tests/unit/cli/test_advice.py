@@ -84,7 +84,7 @@ def awaited(cluster: MembershipCluster) -> dict[str, Any]:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("stopped", [True, False])
 @pytest.mark.parametrize("kind", ["replace", "force"])
-def test_a_leave_that_is_refused(kind: str, stopped: bool) -> None:
+def test_the_advice_after_a_refused_leave_works(kind: str, stopped: bool) -> None:
     cluster = without(3, 3)
     text = refusal(cluster, MembershipChange("leave", "n3", stopped=stopped))
     assert "n=3 needs 3 nodes, and only 2 would remain" in text
@@ -95,7 +95,7 @@ def test_a_leave_that_is_refused(kind: str, stopped: bool) -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", ["replace", "force"])
-def test_a_lower_n_that_waits_for_a_dead_node(kind: str) -> None:
+def test_the_advice_works_if_lowering_n_waits_for_a_dead_node(kind: str) -> None:
     cluster = without(3, 3)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].set_bucket(DEFAULTS, {"n": "2"}, reply)), Admin)
     follow(cluster, blocked(cluster), kind)
@@ -103,7 +103,7 @@ def test_a_lower_n_that_waits_for_a_dead_node(kind: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["leave", "force"])
-def test_only_one_of_two_dead_nodes_is_removed(how: str) -> None:
+def test_the_advice_works_if_only_one_of_two_dead_nodes_is_removed(how: str) -> None:
     cluster = without(5, 4, 5)
     if how == "leave":
         cluster.begin(1, MembershipChange("leave", "n4", stopped=True))
@@ -113,14 +113,14 @@ def test_only_one_of_two_dead_nodes_is_removed(how: str) -> None:
 
 
 @pytest.mark.extended
-def test_a_plan_that_would_wait_for_two_dead_nodes() -> None:
+def test_the_advice_works_if_a_plan_would_wait_for_two_dead_nodes() -> None:
     cluster = without(5, 4, 5)
     (warning,) = cluster.plan(1, MembershipChange("leave", "n4"))["warnings"]
     follow(cluster, warning)
 
 
 @pytest.mark.slow
-def test_a_plan_that_can_no_longer_be_aborted() -> None:
+def test_the_advice_works_if_a_plan_can_no_longer_be_aborted() -> None:
     cluster = MembershipCluster(6, partitions=64)
     cluster.stock()
     cluster.in_haste = False
@@ -139,7 +139,7 @@ def test_a_plan_that_can_no_longer_be_aborted() -> None:
     ("size", "dead", "kind"),
     [(3, [3], "replace"), (3, [3], "force"), (4, [4], "leave"), (5, [4, 5], ANY)],
 )
-def test_status_if_tombstones_wait_for_dead_nodes(size: int, dead: list[int], kind: str) -> None:
+def test_the_advice_of_status_works_if_tombstones_wait_for_dead_nodes(size: int, dead: list[int], kind: str) -> None:
     cluster = without(size, *dead)
     cluster.wait(hours=GRACE_HOURS)
     collect(cluster, *cluster.running())
@@ -151,7 +151,7 @@ def test_status_if_tombstones_wait_for_dead_nodes(size: int, dead: list[int], ki
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("size", "kind"), [(3, "force"), (5, "leave"), (5, "replace")])
-def test_status_if_a_new_disk_waits_for_a_dead_node(size: int, kind: str) -> None:
+def test_the_advice_of_status_works_if_a_new_disk_waits_for_a_dead_node(size: int, kind: str) -> None:
     cluster = MembershipCluster(size, anti_entropy=True)
     cluster.stock()
     cluster.kill(3)
@@ -169,7 +169,7 @@ def test_status_if_a_new_disk_waits_for_a_dead_node(size: int, kind: str) -> Non
     ("size", "dead", "kind"),
     [(3, [3], "replace"), (3, [3], "force"), (4, [4], "leave"), (4, [3, 4], "force"), (5, [4, 5], ANY)],
 )
-def test_status_if_nodes_stay_away(size: int, dead: list[int], kind: str) -> None:
+def test_the_advice_of_status_works_if_nodes_stay_down(size: int, dead: list[int], kind: str) -> None:
     cluster = without(size, *dead)
     document = cluster.call(cluster.nodes[1].status).document
     assert document["awaited"] is None, "they may just be restarting"
@@ -202,7 +202,7 @@ def test_a_node_that_has_joined_cannot_replace_another() -> None:
     assert "n4 is already a member" in refusal(cluster, MembershipChange("join", "n4"))
 
 
-def test_all_workers_of_a_host_are_one_name() -> None:
+def test_advice_names_all_workers_of_a_host_as_one() -> None:
     names = {1: ("n1", "a"), 2: ("n2", "b"), 3: ("n3.1", "c"), 4: ("n3.2", "c"), 5: ("n4", "d")}
     members = [replace(member(number), name=name, host=host) for number, (name, host) in names.items()]
     assert removal(members, [3, 4], [3]) == "`quorate replace n3 --by NEW --stopped` or `quorate leave n3 --stopped`"
@@ -220,7 +220,7 @@ def test_force_is_not_only_for_a_lost_majority(capsys: pytest.CaptureFixture[str
 
 
 @pytest.mark.slow
-def test_a_region_that_is_away_or_one_of_its_nodes() -> None:
+def test_the_advice_works_for_an_absent_region_or_one_of_its_nodes() -> None:
     cluster = MembershipCluster(9, regions=["eu", "us", "ap"])
     cluster.stock()
     cluster.kill(5)

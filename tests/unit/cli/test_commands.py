@@ -69,7 +69,7 @@ ABSENT = b"*2\r\n$0\r\n\r\n*0\r\n"
         (FOUND, ["put", "b", "k", "v", "--file", "x"], 2),
     ],
 )
-def test_exit_codes(
+def test_each_outcome_has_its_exit_code(
     node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str], reply: bytes, arguments: list[str], code: int
 ) -> None:
     assert run([*arguments, "--node", node(reply).address]) == code
@@ -108,7 +108,7 @@ def test_siblings_are_printed_whole(node: Callable[..., ScriptedNode], capfd: py
     ]
 
 
-def test_delete_without_a_context_takes_what_it_reads(node: Callable[..., ScriptedNode]) -> None:
+def test_delete_without_a_context_removes_the_current_value(node: Callable[..., ScriptedNode]) -> None:
     scripted = node(lambda command: TWO if command[0] == b"KV.GET" else b"$4\r\nctx2\r\n")
     assert run(["delete", "b", "k", "--node", scripted.address]) == 0
     assert scripted.commands == [[b"KV.GET", b"b:k", b"LIFETIMES"], [b"KV.DEL", b"b:k", b"CTX", b"ctx"]]
@@ -205,7 +205,7 @@ sys.exit(any(name.startswith("quorate_testing") for name in sys.modules))
     assert "sim" in done.stdout.split()
 
 
-def test_error_replies_become_the_errors_that_they_stand_for() -> None:
+def test_error_replies_become_the_matching_exceptions() -> None:
     for text, kind in (
         ("ERR x", CallerError),
         ("UNAVAILABLE x", Unavailable),
@@ -225,7 +225,7 @@ def test_a_link_reads_replies_in_pieces(node: Callable[..., ScriptedNode]) -> No
         assert link.command("GET", "k") == b"x" * 100_000
 
 
-def test_of_several_nodes_the_first_that_can_be_used_is_asked(
+def test_the_first_usable_node_of_several_is_used(
     node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]
 ) -> None:
     full = node(b"-ERR max number of clients reached\r\n")

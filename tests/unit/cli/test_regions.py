@@ -26,7 +26,7 @@ __all__ = ["cluster"]
         (["relocate", "n1", "--region", "us"], "a node cannot change its region"),
     ],
 )
-def test_wrong_ways_to_name_nodes_and_regions(
+def test_invalid_ways_to_name_nodes_and_regions_are_refused(
     cluster: Cluster, capfd: pytest.CaptureFixture[str], arguments: list[str], message: str
 ) -> None:
     assert call(cluster, *arguments, "--plan-only") == 2
@@ -52,7 +52,7 @@ REGIONS = [
 ]
 
 
-def test_how_far_each_region_is_behind_the_others(capfd: pytest.CaptureFixture[str]) -> None:
+def test_status_shows_how_far_each_region_is_behind_the_others(capfd: pytest.CaptureFixture[str]) -> None:
     print_regions({"regions": REGIONS})
     rows = [line.split() for line in capfd.readouterr().out.splitlines()]
     assert ["region", "nodes", "up", "behind", "eu", "behind", "us"] in rows
@@ -61,14 +61,14 @@ def test_how_far_each_region_is_behind_the_others(capfd: pytest.CaptureFixture[s
     assert regions_behind({"regions": REGIONS}) == ["us is 12.0 min behind eu: 3400 writes wait"]
 
 
-def test_where_there_is_one_region_no_table_names_it(capfd: pytest.CaptureFixture[str]) -> None:
+def test_tables_have_no_region_column_with_one_region(capfd: pytest.CaptureFixture[str]) -> None:
     print_regions({"members": []})
     assert capfd.readouterr().out == "" and regions_behind({}) == []
     assert column([{"name": "n1"}, {"name": "n2"}]) == ()
     assert column([{"name": "n1", "region": "eu"}, {"name": "n2"}]) == ("region",)
 
 
-def test_where_a_key_is_names_the_region_of_each_copy(capfd: pytest.CaptureFixture[str]) -> None:
+def test_where_shows_the_region_of_each_copy(capfd: pytest.CaptureFixture[str]) -> None:
     replicas = [{"node": "n1", "region": "eu", "state": "absent"}, {"node": "n4", "region": "us", "state": "absent"}]
     document = {"slot": 1, "partition": 0, "preference_list": ["n1"], "fallbacks": [], "replicas": replicas}
     print_replicas(document)
@@ -79,7 +79,7 @@ def test_where_a_key_is_names_the_region_of_each_copy(capfd: pytest.CaptureFixtu
     assert "region" not in capfd.readouterr().out
 
 
-def test_the_shares_of_a_ring_are_those_within_each_region(capfd: pytest.CaptureFixture[str]) -> None:
+def test_ring_shares_are_calculated_within_each_region(capfd: pytest.CaptureFixture[str]) -> None:
     members = [
         {"name": name, "number": number, "region": region, "weight": 1, "zone": "", "host": "h", "id": "f"}
         for number, (name, region) in enumerate([("n1", "eu"), ("n2", "us"), ("n3", "us")], 1)
@@ -99,7 +99,7 @@ def test_a_bucket_is_shown_as_it_is_set() -> None:
     assert plain == "n=3 r=2 w=2 conflicts=siblings ttl=0 durability=os strict=false"
 
 
-def test_freshness_holds_within_a_region(capfd: pytest.CaptureFixture[str]) -> None:
+def test_staleness_is_estimated_within_a_region(capfd: pytest.CaptureFixture[str]) -> None:
     document = {
         "bucket": None,
         "seen_by": "n1",

@@ -23,7 +23,7 @@ def in_an_empty_folder_without_a_node(tmp_path, monkeypatch):
         yield
 
 
-def test_every_path_of_every_command_refuses_urls():
+def test_every_path_argument_of_every_command_refuses_urls():
     def parameters(command):
         below = command.commands.values() if isinstance(command, click.Group) else ()
         return [*command.params, *[one for each in below for one in parameters(each)]]
@@ -57,7 +57,7 @@ def test_local_names_may_have_colons(name):
     assert LocalPath().convert(name, None, None).name
 
 
-def test_a_property_is_not_taken_for_the_name_of_a_bucket():
+def test_a_property_is_not_mistaken_for_the_name_of_a_bucket():
     assert run(["bucket", "set", "n=3", "r=2"]) == 2
 
 

@@ -18,12 +18,12 @@ TIMEOUT_MS = 4_000
 
 
 def keep_busy() -> None:
-    """A turn of the loop that takes longer than calls have."""
+    """Block one turn of the loop for longer than the time limit of calls."""
     sleep(1.05 * TIMEOUT_MS / 1000)
 
 
 @pytest.mark.slow
-def test_a_busy_loop_uses_up_no_time_of_calls() -> None:
+def test_a_busy_loop_does_not_use_up_the_time_of_calls() -> None:
     """Ten thousand calls may take the loop longer to start than each of them has time."""
 
     async def main(cluster: FakeCluster) -> None:
@@ -44,7 +44,7 @@ def test_a_busy_loop_uses_up_no_time_of_calls() -> None:
 
 
 @pytest.mark.parametrize("repeated", [False, True])
-def test_what_leaves_late_is_dated_when_it_leaves(repeated: bool) -> None:
+def test_a_delayed_request_is_stamped_when_it_is_sent(repeated: bool) -> None:
     async def main() -> None:
         connection, transport = connection_of(Traffic())
         now = streams.now_ms()
@@ -67,7 +67,7 @@ def test_what_leaves_late_is_dated_when_it_leaves(repeated: bool) -> None:
 
 
 @pytest.mark.extended
-def test_the_time_in_line_does_not_count_for_the_write_of_an_update() -> None:
+def test_time_in_the_queue_does_not_count_for_the_write_of_an_update() -> None:
     async def main(cluster: FakeCluster) -> None:
         async with quorate.aio.connect(cluster.seeds, timeout_ms=TIMEOUT_MS) as db:
             bucket = db.bucket("b")

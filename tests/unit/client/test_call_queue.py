@@ -24,7 +24,7 @@ def joined(loop: asyncio.AbstractEventLoop, queue: CallQueue, now_ms: float, pat
     return admission
 
 
-def test_first_come_first_served_but_retries_before_all_others(loop) -> None:
+def test_calls_are_served_in_order_but_retries_come_first(loop) -> None:
     queue = CallQueue()
     first, second = joined(loop, queue, 0, 100), joined(loop, queue, 0, 100)
     retry = joined(loop, queue, 0, 100, retry=True)
@@ -33,7 +33,7 @@ def test_first_come_first_served_but_retries_before_all_others(loop) -> None:
     assert not second.done()
 
 
-def test_a_call_waits_as_long_as_the_line_moves_and_a_retry_until_its_time_is_over(loop) -> None:
+def test_a_call_waits_while_the_queue_moves_and_a_retry_until_its_deadline(loop) -> None:
     queue = CallQueue()
     others = [joined(loop, queue, 0, 100) for _ in range(5)]
     last = joined(loop, queue, 0, 100)
@@ -51,7 +51,7 @@ def test_a_call_waits_as_long_as_the_line_moves_and_a_retry_until_its_time_is_ov
     assert "no room" in last.result()
 
 
-def test_nobody_waits_for_ever(loop) -> None:
+def test_no_call_waits_forever(loop) -> None:
     queue = CallQueue()
     last = joined(loop, queue, 0, 1_000)
     for now_ms in range(0, CALL_WAITING_MAX_MS, 500):
@@ -64,7 +64,7 @@ def test_nobody_waits_for_ever(loop) -> None:
     assert not queue.calls
 
 
-def test_cancelled_calls_take_no_place(loop) -> None:
+def test_cancelled_calls_do_not_occupy_the_queue(loop) -> None:
     queue = CallQueue()
     cancelled, other = joined(loop, queue, 0, 10), joined(loop, queue, 0, 100)
     cancelled.cancel()
@@ -75,7 +75,7 @@ def test_cancelled_calls_take_no_place(loop) -> None:
 
 
 @pytest.mark.sources
-def test_a_full_line_and_a_closed_one_send_calls_away(loop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_or_closed_queue_refuses_calls(loop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "CALLS_WAITING_MAX", 2)
     queue = CallQueue()
     turns = [joined(loop, queue, 0, 100) for _ in range(3)]

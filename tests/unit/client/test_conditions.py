@@ -26,7 +26,7 @@ def play(request: pytest.FixtureRequest) -> Callable[[Callable[[Any, FakeCluster
     return run
 
 
-def test_conditions_arrive(play) -> None:
+def test_conditions_reach_the_node(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         names = db.bucket("names")
         await names.put("k", {}, ttl=1, if_absent=True)
@@ -55,7 +55,7 @@ def test_a_retry_may_find_that_another_client_was_faster(play) -> None:
     play(scenario)
 
 
-def test_an_update_that_others_are_always_faster_than_ends(play) -> None:
+def test_an_update_that_always_loses_the_race_gives_up(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         (node,) = cluster.nodes
         seen: list[int] = []

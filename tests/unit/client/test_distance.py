@@ -1,4 +1,4 @@
-"""Both clients, and nodes that are far away: whatever the distance, default settings do."""
+"""Both clients work with their default settings, however far away the nodes are."""
 
 import asyncio
 from typing import Any
@@ -22,7 +22,7 @@ both = pytest.mark.parametrize("flavour", ["sync", "async"])
 
 
 def move_away(cluster: FakeCluster, lines: LongLines) -> list[str]:
-    """From now on clients reach the nodes over long lines only; gives their addresses."""
+    """Make clients reach the nodes only over links with a delay. Returns the new addresses."""
     addresses = [lines.to(node.address, ONE_WAY_MS) for node in cluster.nodes]
     members = [
         msgspec.structs.replace(member, client_address=address)
@@ -40,7 +40,7 @@ async def in_one_attempt(cluster: FakeCluster, bucket: Any, keys: range) -> None
 
 
 def fall_silent_at_a_put(cluster: FakeCluster) -> list[FakeNode]:
-    """The node that gets the next put never answers anything again; gives a list that will name it."""
+    """Silence the node that gets the next put. Returns a list that will hold that node."""
     silent: list[FakeNode] = []
 
     def script_of(node: FakeNode) -> Script:
@@ -72,7 +72,7 @@ def test_a_client_far_from_all_nodes_works_with_default_settings(flavour: str) -
 
 
 @pytest.mark.sources
-def test_a_retry_needs_no_more_room_than_its_call_has(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_retry_needs_no_more_time_than_its_call_has_left(monkeypatch: pytest.MonkeyPatch) -> None:
     """The silent node owes an answer for much longer than the call has time."""
 
     async def main(cluster: FakeCluster) -> None:
@@ -88,8 +88,8 @@ def test_a_retry_needs_no_more_room_than_its_call_has(monkeypatch: pytest.Monkey
 
 
 @both
-def test_a_far_node_gets_the_time_that_the_way_leaves(flavour: str) -> None:
-    """Else it might begin a write that the client has given up, and whose retry another node has done."""
+def test_a_distant_node_gets_the_time_that_is_left_after_the_round_trip(flavour: str) -> None:
+    """Otherwise the node might begin a write that the client has given up, and whose retry another node has done."""
 
     async def main(cluster: FakeCluster, addresses: list[str]) -> None:
         async with connected(flavour, addresses[0]) as db:
@@ -110,7 +110,7 @@ def far_router(distance_ms: float = ROUND_TRIP_MS) -> Router[Node]:
     return router
 
 
-def test_members_that_a_far_node_tells_of_are_connected_before_calls_use_them() -> None:
+def test_members_reported_by_a_distant_node_are_connected_before_calls_use_them() -> None:
     first, *others = far_router().nodes.values()
     assert not first.suspected and all(node.suspected for node in others)
     assert {node.distance_ms for node in others} == {ROUND_TRIP_MS}, "they are presumed to be as far away"
@@ -146,7 +146,7 @@ def test_no_call_is_spent_on_finding_out_that_a_far_node_is_still_far() -> None:
     assert far.distance_ms == 2.0, "a quick reply shows that it has come nearer"
 
 
-def test_probes_become_more_patient_for_the_node_may_be_far_away() -> None:
+def test_probes_wait_longer_in_case_the_node_is_distant() -> None:
     node = Node("127.0.0.1:1")
     patience = []
     for _ in range(9):

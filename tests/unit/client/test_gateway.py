@@ -98,7 +98,7 @@ def refuse(cluster: FakeCluster) -> None:
 
 
 def swallow(cluster: FakeCluster) -> None:
-    """As an address whose packets are dropped: nothing ever comes back."""
+    """Never answer, like an address whose packets are dropped."""
     for node in cluster.nodes[1:]:
         node.script = lambda _: HANG
 

@@ -1,4 +1,4 @@
-"""What is said on a new connection before it is used: the rules alone, then both clients on real sockets."""
+"""The handshake on a new connection: first its rules alone, then both clients on real sockets."""
 
 import asyncio
 import re
@@ -22,7 +22,7 @@ LOST = AttemptFailure(FailureKind.LOST, "the connection was lost")
 both = pytest.mark.parametrize("flavour", ["sync", "async"])
 
 
-def test_what_is_known_decides_what_is_said() -> None:
+def test_the_handshake_depends_on_what_the_client_already_knows() -> None:
     said = {
         (password, cluster_id): [command.verb for command in Handshake(password, cluster_id).commands()]
         for password in (None, "secret")
@@ -40,7 +40,7 @@ def test_what_is_known_decides_what_is_said() -> None:
     ("password", "cluster_id", "replies"),
     [(None, None, [OURS]), ("x", None, [b"OK", OURS]), (None, CLUSTER_ID, [OURS]), ("x", CLUSTER_ID, [b"OK", OURS])],
 )
-def test_good_answers(password: str | None, cluster_id: str | None, replies: list[Any]) -> None:
+def test_valid_answers_complete_the_handshake(password: str | None, cluster_id: str | None, replies: list[Any]) -> None:
     handshake = Handshake(password, cluster_id)
     assert handshake.objection(replies) is None
     surplus = handshake.objection([*replies, LOST])
@@ -69,7 +69,7 @@ def test_good_answers(password: str | None, cluster_id: str | None, replies: lis
         ("x", CLUSTER_ID, [hiredis.ReplyError("ERR no password"), OURS], NOT_SENT, "no password"),
     ],
 )
-def test_answers_that_close_the_connection(
+def test_invalid_answers_close_the_connection(
     password: str | None, cluster_id: str | None, replies: list[Any], kind: FailureKind, words: str
 ) -> None:
     objection = Handshake(password, cluster_id).objection(replies)
@@ -80,7 +80,7 @@ def test_answers_that_close_the_connection(
 
 
 @both
-def test_every_connection_asks_at_first(flavour: str) -> None:
+def test_every_connection_starts_with_a_handshake(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         async with connected(flavour, cluster.seeds, timeout_ms=PATIENT_MS) as db:
             (source,) = [node for node in cluster.nodes if node.commands]
@@ -101,7 +101,7 @@ def test_every_connection_asks_at_first(flavour: str) -> None:
 @both
 @pytest.mark.sources
 def test_a_node_that_took_long_to_answer_is_asked_once_more(flavour: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It may have stood still for all that time, and would take the client's clock to be slow."""
+    """The node may have been paused all that time, and would then consider the client's clock slow."""
 
     async def main(cluster: FakeCluster) -> None:
         async with connected(flavour, cluster.seeds) as db:
@@ -130,7 +130,7 @@ def answers_after_both_words(node: FakeNode) -> Callable[..., object]:
 
 
 @both
-def test_both_words_go_in_one_round_trip(flavour: str) -> None:
+def test_both_handshake_commands_share_one_round_trip(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         async with connected(flavour, cluster.seeds, password="secret") as db:
             await db.bucket("b").put("k", b"")
@@ -146,7 +146,7 @@ def test_both_words_go_in_one_round_trip(flavour: str) -> None:
 
 
 @both
-def test_a_node_that_never_says_whose_it_is_gets_no_write(flavour: str) -> None:
+def test_a_node_that_never_reports_its_cluster_gets_no_write(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         async with connected(flavour, cluster.seeds) as db:
             cluster.kill(0)

@@ -28,7 +28,7 @@ def ring_of(numbers: list[int], version: int = 1, cluster_id: str = "c" * 32) ->
 def learn(
     router: Router[Node], seeds: list[str], answers: dict[str, Any]
 ) -> tuple[list[tuple[str, Command]], list[str]]:
-    """Run `learn_ring` against `answers` (address → reply); gives what was asked, and whom to close."""
+    """Run `learn_ring` against `answers` (address → reply). Returns the requests, and the nodes to close."""
     to_close: list[Node] = []
     asked = []
     steps = learn_ring(router, seeds, to_close)
@@ -44,7 +44,7 @@ def learn(
         return asked, [node.address for node in to_close]
 
 
-def test_the_first_seed_that_answers_tells_the_ring() -> None:
+def test_the_first_seed_that_answers_supplies_the_ring() -> None:
     router: Router[Node] = Router(Node)
     ring = ring_of([1, 2])
     asked, to_close = learn(router, ["10.0.0.9:7401", "10.0.0.1:7401", "10.0.0.2:7401"], {"10.0.0.1:7401": ring})
@@ -83,7 +83,7 @@ def test_members_are_asked_for_a_newer_ring_only() -> None:
     assert [(address, command.head.endswith(b"$1\r\n7\r\n")) for address, command in asked] == [("10.0.0.1:7401", True)]
 
 
-def test_members_in_doubt_come_last_and_seeds_before_them() -> None:
+def test_suspected_members_are_asked_last_and_after_the_seeds() -> None:
     router: Router[Node] = Router(Node)
     router.install(ring_of([1, 2, 3]))
     router.nodes["10.0.0.1:7401"].suspect(0.0)
@@ -110,7 +110,7 @@ def test_if_all_known_members_are_gone_the_seeds_are_asked_again() -> None:
     assert sorted(to_close) == ["10.0.0.1:7401", "10.0.0.2:7401"]
 
 
-def test_while_nodes_join_the_side_that_is_read_is_installed() -> None:
+def test_while_nodes_join_the_client_routes_to_the_replicas_that_serve_reads() -> None:
     router: Router[Node] = Router(Node)
     before = staged(ring_of([1, 2, 3]))
     after = ring_of([2, 3, 4])
@@ -127,7 +127,7 @@ def test_while_nodes_join_the_side_that_is_read_is_installed() -> None:
     assert router.ring.version == 4
 
 
-def test_a_ring_whose_read_side_cannot_be_walked_is_passed_over() -> None:
+def test_a_ring_with_an_invalid_read_side_is_ignored() -> None:
     router: Router[Node] = Router(Node)
     before = staged(ring_of([1, 2]))
     joint = begin(before, "plan", Side(before.members, [7] * 16), [])
@@ -135,7 +135,7 @@ def test_a_ring_whose_read_side_cannot_be_walked_is_passed_over() -> None:
         learn(router, ["10.0.0.1:7401"], {"10.0.0.1:7401": next_stage(joint)})
 
 
-def test_the_defaults_n_comes_with_the_ring_and_nonsense_is_no_n() -> None:
+def test_the_default_n_comes_with_the_ring_and_an_invalid_n_is_ignored() -> None:
     encoded = msgspec.to_builtins(ring_of([1, 2, 3, 4]))
     for told, n in ((1, 1), (0, 3), (99, 3)):
         router: Router[Node] = Router(Node)
@@ -143,7 +143,7 @@ def test_the_defaults_n_comes_with_the_ring_and_nonsense_is_no_n() -> None:
         assert len(router.replicas(b"b", 0)) == n
 
 
-def test_a_node_known_by_another_name_tells_of_buckets_and_silence_about_them_changes_nothing() -> None:
+def test_a_node_under_another_name_reports_buckets_and_a_missing_report_changes_nothing() -> None:
     router: Router[Node] = Router(Node)
     ring = ring_of([1, 2, 3])
 
@@ -179,7 +179,7 @@ def test_a_seed_of_another_cluster_is_not_followed() -> None:
     [b"{}", b"not json", None, 5, [b"x"]]
     + [msgspec.json.encode(msgspec.structs.replace(ring_of([1]), owners=owners)) for owners in ([], [1, 1, 1], [2, 2])],
 )
-def test_what_is_no_ring_is_passed_over(reply: object) -> None:
+def test_an_invalid_ring_is_ignored(reply: object) -> None:
     router: Router[Node] = Router(Node)
     learn(router, ["10.0.0.8:7401", "10.0.0.1:7401"], {"10.0.0.8:7401": reply, "10.0.0.1:7401": ring_of([1])})
     assert list(router.nodes) == ["10.0.0.1:7401"]
@@ -193,7 +193,7 @@ def test_what_is_no_ring_is_passed_over(reply: object) -> None:
         ("ERR unknown command 'KV.RING'", "not the client port of a Quorate node"),
     ],
 )
-def test_a_refusal_is_told_and_does_not_stop_a_good_seed(error: str, words: str) -> None:
+def test_a_refusal_is_reported_and_does_not_stop_a_good_seed(error: str, words: str) -> None:
     router: Router[Node] = Router(Node)
     refusal = hiredis.ReplyError(error)
     with pytest.raises(CallerError, match=words) as caught:
@@ -206,7 +206,7 @@ def test_a_refusal_is_told_and_does_not_stop_a_good_seed(error: str, words: str)
     assert router.ring == ring_of([1])
 
 
-def test_placement_of_buckets() -> None:
+def test_the_client_learns_the_placement_of_buckets() -> None:
     assert placement_of_buckets(b'{"carts":{"n":1,"r":1},"x":{"n":99},"y":{}}') == {b"carts": Placement(1)}
     assert placement_of_buckets(b'{"buckets":{"n":2}}') == {b"buckets": Placement(2)}
     for useless in (b"[]", b"{", None, REFUSED, 7):
@@ -225,7 +225,7 @@ def test_the_ring_is_polled_at_its_interval_and_sooner_when_wanted() -> None:
     assert not router.ring_wanted
 
 
-def test_it_wakes_for_the_next_probe() -> None:
+def test_housekeeping_wakes_for_the_next_probe() -> None:
     router: Router[Node] = Router(Node)
     router.install(ring_of([1, 2]))
     timetable = Timetable(0.0)

@@ -15,7 +15,7 @@ from quorate.values.versions.context_tokens import encode_context
 
 
 class OneKey:
-    """A bucket with one key. `lose` many of the next writes are done and not answered."""
+    """A bucket with one key. The next `lose` writes are applied but not answered."""
 
     def __init__(self) -> None:
         self.time = 0
@@ -72,7 +72,7 @@ def test_a_client_recognises_its_own_writes() -> None:
         lock_in(bucket, timeout=0).acquire()
 
 
-def test_a_lock_that_cannot_be_released_ends_by_itself() -> None:
+def test_a_lock_that_cannot_be_released_expires() -> None:
     class Away(OneKey):
         async def delete(self, name: str, **condition: Any) -> str:
             raise Unavailable("no majority")
@@ -85,7 +85,7 @@ def test_a_lock_that_cannot_be_released_ends_by_itself() -> None:
     assert not lock.token
 
 
-def test_a_lock_that_took_longer_than_its_lifetime_is_taken_anew(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lock_that_took_longer_than_its_ttl_is_acquired_again(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = [0.0, 0.0, 11.0]
     monkeypatch.setattr(
         "quorate.client.asynchronous_locks.monotonic", lambda: now_s.pop(0) if len(now_s) > 1 else now_s[0]

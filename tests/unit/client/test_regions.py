@@ -118,7 +118,7 @@ def test_another_loop_or_process_stays_in_the_region() -> None:
     assert region_of(router, router.choose(b"together", put())) == "us"
 
 
-def test_buckets_that_other_regions_keep_are_asked_for_there() -> None:
+def test_buckets_stored_in_other_regions_are_requested_there() -> None:
     router = measured_router()
     placement = {
         b"american": Placement(3, regions="us,ap"),
@@ -144,7 +144,7 @@ def test_buckets_that_other_regions_keep_are_asked_for_there() -> None:
     }
 
 
-def test_a_region_that_there_is_not_is_refused_with_the_names_of_those_there_are() -> None:
+def test_an_unknown_region_is_refused_with_the_list_of_regions() -> None:
     with pytest.raises(CallerError, match=r"'mars'\. The cluster has these regions: ap, eu, us"):
         measured_router("mars").regions.to_measure(0)
     regions: Regions[Node] = Regions("mars")

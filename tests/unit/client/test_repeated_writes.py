@@ -15,7 +15,7 @@ WRITES = (b"KV.PUT", b"KV.DEL")
 
 
 def answer(cluster: FakeCluster, reply: bytes | None) -> None:
-    """From now on all nodes answer writes with `reply`; None: as they should."""
+    """Make all nodes answer writes with `reply`, or normally if it is None."""
     for node in cluster.nodes:
         node.script = lambda arguments: reply if arguments[0] in WRITES else None
 
@@ -27,12 +27,12 @@ async def unknown(call: Any) -> OutcomeUnknown:
 
 
 async def retried(error: OutcomeUnknown, flavour: str, **named: Any) -> Any:
-    """What `retry` gives; the synchronous one blocks."""
+    """Return the result of `retry`, which blocks in the synchronous client."""
     return await (error.retry(**named) if flavour == "async" else asyncio.to_thread(error.retry, **named))
 
 
 @pytest.mark.parametrize("flavour", ["sync", "async"])
-def test_a_write_is_repeated_as_it_was(flavour: str) -> None:
+def test_a_write_is_retried_unchanged(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         async with connected(flavour, cluster.seeds, timeout_ms=5_000) as db:
             carts = db.bucket("carts")
@@ -57,7 +57,7 @@ def test_a_write_is_repeated_as_it_was(flavour: str) -> None:
 
 @pytest.mark.parametrize("flavour", ["sync", "async"])
 @pytest.mark.parametrize("reply", [b"-UNAVAILABLE n2 is down\r\n", b"-ERR too many siblings\r\n", LOST])
-def test_a_retry_that_is_not_done_says_nothing_of_the_first_attempt(flavour: str, reply: bytes) -> None:
+def test_a_refused_retry_leaves_the_first_attempt_unknown(flavour: str, reply: bytes) -> None:
     async def main(cluster: FakeCluster) -> None:
         async with connected(flavour, cluster.seeds) as db:
             answer(cluster, LOST)
@@ -71,7 +71,7 @@ def test_a_retry_that_is_not_done_says_nothing_of_the_first_attempt(flavour: str
         asyncio.run(main(cluster))
 
 
-def test_an_error_that_was_pickled_is_whole_and_cannot_repeat_anything() -> None:
+def test_a_pickled_error_is_complete_but_cannot_retry() -> None:
     """Task queues and pools of processes pass errors on like this."""
 
     async def main(cluster: FakeCluster) -> OutcomeUnknown:

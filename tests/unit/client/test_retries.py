@@ -57,7 +57,7 @@ def failure(kind: FailureKind, retry_after_ms: int = 0) -> AttemptFailure:
 
 
 def asked(operation: Operation[Node], now: float = 0.0) -> tuple[Node, float]:
-    """(the next node to ask, milliseconds to wait for it); there must be no pause before."""
+    """Return the next node to ask, and the milliseconds to wait for it. There must be no pause before it."""
     node, limit_ms = operation.next(now)
     assert node is not None
     return node, limit_ms
@@ -132,7 +132,7 @@ def test_a_change_without_operation_id_is_retried_if_not_sent() -> None:
     assert asked(operation, 1.0)[0] is not node
 
 
-def test_a_refusal_ends_a_call_at_once_with_the_nodes_words() -> None:
+def test_a_refusal_ends_a_call_immediately_with_the_nodes_message() -> None:
     _, operation = start(put())
     node, attempt_ms = asked(operation)
     with pytest.raises(CallerError, match="w=9 is above n=3"):
@@ -144,7 +144,7 @@ def test_a_refusal_after_a_lost_attempt_is_unknown() -> None:
     assert isinstance(ending(operation, [FailureKind.TIMED_OUT, FailureKind.REFUSED]), OutcomeUnknown)
 
 
-def test_an_overloaded_node_is_left_alone_for_as_long_as_it_says() -> None:
+def test_an_overloaded_node_is_avoided_for_the_time_that_it_requests() -> None:
     _, operation = start(put())
     node, attempt_ms = asked(operation)
     reply = hiredis.ReplyError("OVERLOADED retry-after-ms=70 too many requests")
@@ -153,13 +153,13 @@ def test_an_overloaded_node_is_left_alone_for_as_long_as_it_says() -> None:
     asked(operation, 71.0)
 
 
-def test_overload_that_lasts_until_the_deadline_is_told_as_such() -> None:
+def test_overload_that_lasts_until_the_deadline_is_reported_as_overload() -> None:
     _, operation = start(put())
     error = ending(operation, [FailureKind.OVERLOADED])
     assert isinstance(error, Overloaded)
 
 
-def test_overload_past_the_deadline_is_told_at_once() -> None:
+def test_overload_past_the_deadline_is_reported_immediately() -> None:
     _, operation = start(put())
     node, attempt_ms = asked(operation)
     operation.failed(node, hiredis.ReplyError("OVERLOADED retry-after-ms=5000"), attempt_ms, 1.0)
@@ -169,7 +169,7 @@ def test_overload_past_the_deadline_is_told_at_once() -> None:
 
 
 @pytest.mark.parametrize("reply", [7, None, [], "status", hiredis.ReplyError("STRANGE what")])
-def test_a_malformed_reply_to_a_write_is_never_called_not_done(reply: object) -> None:
+def test_a_malformed_reply_to_a_write_is_never_reported_as_not_done(reply: object) -> None:
     command = put()
     _, operation = start(command, nodes=1)
     node, attempt_ms = asked(operation)
@@ -178,7 +178,7 @@ def test_a_malformed_reply_to_a_write_is_never_called_not_done(reply: object) ->
         operation.next(TIMEOUT_MS)
 
 
-def test_a_call_goes_on_in_rounds_with_growing_pauses_until_its_deadline() -> None:
+def test_a_call_retries_in_rounds_with_growing_pauses_until_its_deadline() -> None:
     _, operation = start(read(), nodes=2)
     pauses, asked_at = [], []
     now = 0.9
@@ -203,7 +203,7 @@ def test_pauses_are_bounded_and_differ() -> None:
     assert len(set(found[6:])) > 90
 
 
-def test_of_many_nodes_some_are_asked_between_two_pauses() -> None:
+def test_only_some_of_many_nodes_are_tried_between_two_pauses() -> None:
     _, operation = start(read(), nodes=100)
     for _ in range(ATTEMPTS_PER_ROUND_MAX):
         node, limit_ms = asked(operation)
@@ -211,7 +211,7 @@ def test_of_many_nodes_some_are_asked_between_two_pauses() -> None:
     assert operation.next(0.0)[0] is None
 
 
-def test_after_unavailable_a_write_is_not_tried_on_nodes_in_doubt() -> None:
+def test_after_unavailable_a_write_is_not_tried_on_suspected_nodes() -> None:
     router, operation = start(put())
     healthy, *others = router.nodes.values()
     for other in others:
@@ -243,7 +243,7 @@ def test_a_lone_node_gets_all_the_time() -> None:
     assert asked(operation)[1] == TIMEOUT_MS
 
 
-def test_what_asks_the_whole_cluster_is_given_half_the_time() -> None:
+def test_a_cluster_wide_request_gets_half_the_time() -> None:
     _, operation = start(read_command("KV.STATUS"))
     assert asked(operation)[1] == TIMEOUT_MS / 2
 
@@ -282,8 +282,8 @@ def test_without_a_token_a_call_waits_and_one_that_succeeds_gives_its_tokens_bac
     kind_of_call=st.sampled_from(["read", "put", "once"]),
     nodes=st.integers(1, 4),
 )
-def test_the_outcome_is_true(kinds: list[FailureKind], kind_of_call: str, nodes: int) -> None:
-    """Brute force over sequences of failures: not done ⇔ no attempt that was made may have been done."""
+def test_the_reported_outcome_is_true(kinds: list[FailureKind], kind_of_call: str, nodes: int) -> None:
+    """Tries all sequences of failures. The outcome is "not done" exactly if no attempt may have been done."""
     command = {"read": read(), "put": put(), "once": bucket_command(b"carts", {"n": 1})}[kind_of_call]
     _, operation = start(command, nodes=nodes)
     made: list[FailureKind] = []

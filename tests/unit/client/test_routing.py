@@ -37,7 +37,7 @@ def test_replicas_are_those_of_the_preference_list(members: int, log_partitions:
     assert len(router.replicas(b"other", slot)) == min(3, members)
 
 
-def test_a_command_without_slot_may_go_anywhere() -> None:
+def test_a_command_without_a_slot_may_go_to_any_node() -> None:
     assert len(router_of(ring_of([1, 2, 3, 4, 5])).replicas(b"carts", NO_SLOT)) == 5
 
 
@@ -74,7 +74,7 @@ def test_a_node_a_hundred_times_slower_gets_nothing_however_busy_the_others_are(
     assert router.pick(router.replicas(b"b", 0)) in fast
 
 
-def test_an_unused_nodes_figure_fades_until_it_is_tried_again() -> None:
+def test_an_unused_nodes_latency_decays_until_it_is_tried_again() -> None:
     router = router_of(ring_of([1, 2, 3]))
     slow, *fast = replicas = router.replicas(b"b", 0)
     slow.observe(100.0)
@@ -114,7 +114,7 @@ def test_if_all_are_silent_nothing_changes() -> None:
     assert router.pick(replicas) is replicas[1]
 
 
-def test_a_node_in_doubt_is_avoided_until_it_answers_a_probe() -> None:
+def test_a_suspected_node_is_avoided_until_it_answers_a_probe() -> None:
     router = router_of(ring_of([1, 2, 3]))
     replicas = router.replicas(b"b", 0)
     router.failed(replicas[0], AttemptFailure(FailureKind.TIMED_OUT, ""), 125.0, 0.0)
@@ -137,7 +137,7 @@ def test_probes_back_off_up_to_a_bound() -> None:
     assert delays[-1] == RECONNECT_DELAY_MAX_MS
 
 
-def test_an_answer_that_is_an_error_speaks_for_the_node() -> None:
+def test_an_error_reply_shows_that_the_node_is_alive() -> None:
     router = router_of(ring_of([1, 2, 3]))
     node = next(iter(router.nodes.values()))
     router.failed(node, AttemptFailure(FailureKind.UNAVAILABLE, ""), 125.0, 0.0)
@@ -154,7 +154,7 @@ def test_without_replicas_any_other_node_forwards() -> None:
     assert router.pick(replicas) is other
 
 
-def test_if_all_are_in_doubt_the_one_due_first_is_asked_all_the_same() -> None:
+def test_if_all_nodes_are_suspected_the_one_due_first_is_still_tried() -> None:
     router = router_of(ring_of([1, 2, 3]))
     for delay, node in enumerate(router.nodes.values()):
         node.suspect(1_000.0 - delay)
@@ -163,7 +163,7 @@ def test_if_all_are_in_doubt_the_one_due_first_is_asked_all_the_same() -> None:
     assert router.pick(tuple(nodes), nodes) is None
 
 
-def test_a_newer_ring_keeps_known_nodes_and_gives_back_departed_ones() -> None:
+def test_a_newer_ring_keeps_known_nodes_and_releases_departed_ones() -> None:
     router = router_of(ring_of([1, 2, 3]))
     before = dict(router.nodes)
     departed = router.install(ring_of([2, 3, 4], version=2))
@@ -187,7 +187,7 @@ def test_a_member_that_has_moved_is_another_node_with_the_same_partitions() -> N
     assert all(there in router.replicas(b"b", slot) for slot in range(0, SLOTS, 512))
 
 
-def test_the_defaults_are_what_the_cluster_says_whoever_is_in_it() -> None:
+def test_the_defaults_come_from_the_cluster_whatever_its_members_are() -> None:
     router: Router[Node] = Router(Node)
     router.install(ring_of([1]), default_n=1)
     assert len(router.replicas(b"b", 0)) == 1

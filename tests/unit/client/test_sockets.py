@@ -1,4 +1,4 @@
-"""What only the synchronous client has: threads, a bounded number of sockets, and a thread that keeps house."""
+"""Only the synchronous client has threads, a bounded number of sockets, and a housekeeping thread."""
 
 import gc
 import threading
@@ -37,7 +37,7 @@ def test_threads_share_a_client() -> None:
         eventually("a probe or poll has ended, too", lambda: all(node.in_flight == 0 for node in nodes))
 
 
-def test_a_late_reply_is_never_taken_for_the_next_ones() -> None:
+def test_a_late_reply_is_never_mistaken_for_the_next_one() -> None:
     with FakeCluster(1) as cluster, quorate.connect(cluster.seeds) as db:
         (node,) = cluster.nodes
         cluster.values = {b"b:first": (b"1", "", 0), b"b:second": (b"2", "", 0)}
@@ -89,7 +89,7 @@ def test_a_connection_that_the_node_closed_is_replaced_before_it_is_used() -> No
         node.close()
 
 
-def test_more_than_the_reply_is_malformed() -> None:
+def test_extra_data_after_a_reply_is_malformed() -> None:
     with FakeCluster(1) as cluster:
         cluster.nodes[0].script = lambda arguments: b"+PONG\r\n+PONG\r\n" if arguments[0] == b"PING" else None
         assert (
@@ -99,7 +99,7 @@ def test_more_than_the_reply_is_malformed() -> None:
 
 
 @pytest.mark.sources
-def test_a_reply_without_end_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_endless_reply_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sockets, "REPLY_BYTES_MAX", 1_000)
     with FakeCluster(1) as cluster:
         cluster.nodes[0].script = lambda arguments: b"$9999\r\n" + b"x" * 2_000
@@ -110,7 +110,7 @@ def test_a_reply_without_end_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 @pytest.mark.extended
-def test_the_housekeeping_thread_ends_with_a_forgotten_client() -> None:
+def test_the_housekeeping_thread_ends_when_its_client_is_garbage_collected() -> None:
     with FakeCluster(1) as cluster:
         db = quorate.connect(cluster.seeds)
         housekeeper = db._calls._session._housekeeper

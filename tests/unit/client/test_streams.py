@@ -1,4 +1,5 @@
-"""What only the asynchronous client has: many requests on one connection, one sweep, room for so many in flight."""
+"""Only the asynchronous client has many requests on one connection, one timeout sweep, and a limit of calls in
+flight."""
 
 import asyncio
 import threading
@@ -20,7 +21,7 @@ from tests.unit.client.examples import FakeTransport, admission, connection_of
 from tests.unit.client_fakes import HANG, FakeCluster
 
 
-def test_one_turn_is_one_write_and_replies_find_their_requests_however_they_are_cut() -> None:
+def test_one_loop_turn_is_one_write_and_split_replies_find_their_requests() -> None:
     async def main() -> None:
         traffic = Traffic()
         connection, transport = connection_of(traffic)
@@ -36,7 +37,7 @@ def test_one_turn_is_one_write_and_replies_find_their_requests_however_they_are_
     asyncio.run(main())
 
 
-def test_a_node_that_left_may_answer_what_it_owes_and_gets_nothing_more() -> None:
+def test_a_node_that_left_may_answer_pending_requests_and_gets_no_new_ones() -> None:
     async def main() -> None:
         traffic = Traffic()
         connection, transport = connection_of(traffic)
@@ -73,7 +74,7 @@ def test_a_cancelled_request_keeps_its_place() -> None:
     asyncio.run(main())
 
 
-def test_time_limits_are_kept_and_a_late_reply_is_not_the_next_ones() -> None:
+def test_time_limits_are_kept_and_a_late_reply_is_not_mistaken_for_the_next_one() -> None:
     async def main() -> None:
         connection, transport = connection_of(Traffic())
         late = connection.send(b"x", 50.0, 1_000.0)
@@ -107,7 +108,7 @@ def test_a_connection_that_stays_silent_is_closed() -> None:
     asyncio.run(main())
 
 
-def test_a_node_that_owes_replies_and_says_nothing_is_noticed_until_it_is_heard() -> None:
+def test_a_node_that_stops_responding_counts_as_silent_until_it_answers() -> None:
     async def main() -> None:
         traffic = Traffic()
         connection, _ = connection_of(traffic)
@@ -149,7 +150,7 @@ def test_a_node_that_is_heard_on_one_connection_is_not_silent_on_the_other() -> 
     asyncio.run(main())
 
 
-def test_while_a_node_is_silent_calls_go_to_others_long_before_an_attempt_is_given_up() -> None:
+def test_while_a_node_is_silent_calls_go_to_others_long_before_the_timeout() -> None:
     async def main(cluster: FakeCluster) -> None:
         silent = cluster.nodes[0]
         hangs = False
@@ -189,7 +190,7 @@ def test_while_a_node_is_silent_calls_go_to_others_long_before_an_attempt_is_giv
         asyncio.run(main(cluster))
 
 
-def test_what_had_not_left_when_the_connection_went_was_not_sent() -> None:
+def test_requests_still_buffered_when_the_connection_closes_count_as_not_sent() -> None:
     async def main() -> None:
         connection, transport = connection_of(Traffic())
         left = connection.send(b"x", 1_000.0, streams.now_ms())
@@ -205,7 +206,7 @@ def test_what_had_not_left_when_the_connection_went_was_not_sent() -> None:
 
 
 @pytest.mark.parametrize("garbage", [b"?\r\n", b":1\r\n:2\r\n:3\r\n", b"$-7\r\n", b"*1\r\n?\r\n"])
-def test_garbage_closes_the_connection_and_fails_what_waits(garbage: bytes) -> None:
+def test_garbage_closes_the_connection_and_fails_the_waiting_requests(garbage: bytes) -> None:
     async def main() -> None:
         traffic = Traffic()
         connection, transport = connection_of(traffic)
@@ -220,7 +221,7 @@ def test_garbage_closes_the_connection_and_fails_what_waits(garbage: bytes) -> N
 
 
 @pytest.mark.sources
-def test_a_reply_without_end_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_endless_reply_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         connection, transport = connection_of(Traffic())
         future = connection.send(b"x", 1_000.0, streams.now_ms())
@@ -234,7 +235,7 @@ def test_a_reply_without_end_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None
     asyncio.run(main())
 
 
-def test_a_blocked_connection_takes_no_more() -> None:
+def test_a_blocked_connection_accepts_no_more_requests() -> None:
     async def main() -> None:
         connection, _ = connection_of(Traffic())
         connection.pause_writing()
@@ -245,7 +246,7 @@ def test_a_blocked_connection_takes_no_more() -> None:
     asyncio.run(main())
 
 
-def test_waiting_for_room_ends_with_room_or_with_the_time() -> None:
+def test_waiting_for_a_slot_ends_with_a_slot_or_a_timeout() -> None:
     async def main() -> None:
         traffic = Traffic()
         traffic.in_flight = CALLS_IN_FLIGHT_MAX
@@ -280,7 +281,7 @@ def test_more_calls_than_may_be_in_flight_are_all_served() -> None:
 
 
 @pytest.mark.sources
-def test_no_more_calls_are_in_flight_than_may_be(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_calls_in_flight_never_exceed_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     seen: list[int] = []
     send = Connection.send
 
@@ -302,7 +303,7 @@ def test_no_more_calls_are_in_flight_than_may_be(monkeypatch: pytest.MonkeyPatch
     assert max(seen) == 20
 
 
-def test_a_call_that_cannot_use_its_room_passes_it_on() -> None:
+def test_a_call_that_cannot_use_its_slot_passes_it_on() -> None:
     async def main() -> None:
         session = Session([], None, Router(StreamNode))
         connection, _ = connection_of(session.traffic)
@@ -319,7 +320,7 @@ def test_a_call_that_cannot_use_its_room_passes_it_on() -> None:
 
 
 @pytest.mark.sources
-def test_one_connection_carries_all_as_long_as_its_replies_come(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_connection_carries_all_requests_as_long_as_its_replies_arrive(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(streams, "HELD_UP_AFTER_MS", 10_000)  # A stall of this process holds up no connection.
 
     async def main(cluster: FakeCluster) -> None:
@@ -333,7 +334,7 @@ def test_one_connection_carries_all_as_long_as_its_replies_come(monkeypatch: pyt
         asyncio.run(main(cluster))
 
 
-def test_what_is_held_up_is_passed_over_for_the_emptiest_of_the_others() -> None:
+def test_a_stalled_connection_is_skipped_for_the_least_busy_other_one() -> None:
     async def main() -> None:
         traffic = Traffic()
         node = StreamNode("127.0.0.1:1")
@@ -351,7 +352,7 @@ def test_what_is_held_up_is_passed_over_for_the_emptiest_of_the_others() -> None
     asyncio.run(main())
 
 
-def test_a_cancelled_call_leaves_the_next_ones_reply_alone() -> None:
+def test_a_cancelled_call_does_not_take_the_next_calls_reply() -> None:
     async def main(cluster: FakeCluster) -> None:
         (node,) = cluster.nodes
         cluster.values = {b"b:first": (b"1", "", 0), b"b:second": (b"2", "", 0)}
@@ -378,7 +379,7 @@ def test_a_cancelled_call_leaves_the_next_ones_reply_alone() -> None:
         asyncio.run(main(cluster))
 
 
-def test_closing_ends_calls_under_way_truthfully() -> None:
+def test_closing_ends_running_calls_with_their_true_outcome() -> None:
     async def main(cluster: FakeCluster) -> None:
         arrived = asyncio.Event()
         loop = asyncio.get_running_loop()

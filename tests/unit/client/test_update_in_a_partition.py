@@ -52,6 +52,8 @@ def test_an_update_that_cannot_read_writes_a_sibling(flavour: str) -> None:
     ],
     ids=["no merge", "overloaded", "lww", "none", "strict", "converting", "unknown bucket"],
 )
-def test_otherwise_it_writes_nothing(properties: dict | None, merge, read_reply: bytes) -> None:
+def test_an_update_that_cannot_read_writes_nothing_in_other_cases(
+    properties: dict | None, merge, read_reply: bytes
+) -> None:
     result, puts = update("async", properties, merge, read_reply)
     assert isinstance(result, Unavailable) and not puts

@@ -41,7 +41,7 @@ def test_bytes_pass_through(value: bytes) -> None:
     assert decode_value(value, "image/png", None) == value
 
 
-def test_content_types() -> None:
+def test_each_kind_of_value_gets_its_content_type() -> None:
     assert encode_value("Käse", None, None) == ("Käse".encode(), "text/plain; charset=utf-8")
     assert encode_value({"a": 1}, None, None) == (b'{"a":1}', "application/json")
     assert encode_value({"a": 1}, "application/vnd.cart+json", None) == (b'{"a":1}', "application/vnd.cart+json")
@@ -58,7 +58,7 @@ def test_content_types() -> None:
         *({1: "a"}, {None: "a"}, {"a": [({"b": 1}, {2.5: "a"})]}),
     ],
 )
-def test_what_cannot_be_stored_is_refused_rather_than_changed(value: Any) -> None:
+def test_a_value_that_cannot_be_stored_is_refused_rather_than_changed(value: Any) -> None:
     with pytest.raises(CallerError):
         encode_value(value, None, None)
 
@@ -85,7 +85,7 @@ def test_a_bad_content_type_is_refused(content_type: str) -> None:
         (b"[" * 99_999, "application/json"),
     ],
 )
-def test_bytes_that_are_not_what_they_claim_are_reported(data: bytes, content_type: str) -> None:
+def test_bytes_that_do_not_match_their_content_type_are_reported(data: bytes, content_type: str) -> None:
     with pytest.raises(CallerError, match="not valid"):
         decode_value(data, content_type, None)
 
@@ -99,7 +99,7 @@ class Pickled:
         return pickle.loads(data)
 
 
-def test_a_codec_takes_over() -> None:
+def test_a_custom_codec_replaces_the_default() -> None:
     data, kind = encode_value({1, 2}, None, Pickled())
     assert decode_value(data, kind, Pickled()) == {1, 2}
 
@@ -108,7 +108,7 @@ def rows(*values: bytes) -> list[Any]:
     return [[value, b"application/json", 1_700_000_000_123, 0] for value in values]
 
 
-def test_got_nothing_one_and_several() -> None:
+def test_a_result_can_hold_no_value_one_or_several() -> None:
     nothing, one, two = (got_of_reply([b"ctx", rows(*values)], None) for values in ([], [b"0"], [b"[1]", b"[2]"]))
     assert not nothing and nothing.value is None and nothing.siblings == [] and nothing.context == "ctx"
     assert one and one.value == 0, "a falsy value is a value"
@@ -120,13 +120,13 @@ def test_got_nothing_one_and_several() -> None:
     assert one.siblings[0].data == b"0" and one.siblings[0].content_type == "application/json"
 
 
-def test_what_was_found_may_go_to_another_process() -> None:
+def test_a_result_can_be_passed_to_another_process() -> None:
     two = pickle.loads(pickle.dumps(got_of_reply([b"ctx", rows(b"[1]", b"[2]")], None)))
     assert (two.context, [sibling.value for sibling in two.siblings]) == ("ctx", [[1], [2]])
     assert pickle.loads(pickle.dumps(two.siblings[1])).value == [2]
 
 
-def test_merging() -> None:
+def test_siblings_are_merged() -> None:
     two: Got = got_of_reply([b"ctx", rows(b"[1]", b"[2]")], None)
     assert merged_value(two, lambda a, b: a + b) == [1, 2]
     with pytest.raises(SiblingsError):
@@ -150,6 +150,6 @@ def test_merging() -> None:
         [b"c", [[b"v", b"t", 1, None]]],
     ],
 )
-def test_a_reply_of_another_shape_is_the_nodes_fault(reply: list[Any]) -> None:
+def test_a_malformed_reply_is_reported_as_the_nodes_error(reply: list[Any]) -> None:
     with pytest.raises(PeerError):
         got_of_reply(reply, None)

@@ -65,7 +65,7 @@ def test_each_node_is_asked_once_and_the_error_is_short(flavour: str) -> None:
 
 
 @both
-def test_a_node_that_does_not_know_the_new_password_yet_stops_nobody(flavour: str) -> None:
+def test_a_node_that_lacks_the_new_password_does_not_stop_the_client(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         refuse(cluster.nodes[0])
         async with connected(flavour, cluster.seeds, password="secret") as db:
@@ -78,7 +78,7 @@ def test_a_node_that_does_not_know_the_new_password_yet_stops_nobody(flavour: st
 
 
 @both
-def test_a_dead_node_does_not_get_the_time_of_a_login(flavour: str) -> None:
+def test_a_dead_node_does_not_use_up_the_time_of_a_login(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         cluster.nodes[0].answer = lambda *_: HANG  # type: ignore[method-assign]
         began = monotonic()
@@ -107,7 +107,7 @@ def test_a_password_that_is_refused_later_is_reported_at_once(flavour: str) -> N
 
 
 @both
-def test_the_limit_for_guesses_is_passed_on(flavour: str) -> None:
+def test_the_limit_for_guesses_is_reported_to_the_caller(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         for node in cluster.nodes:
             refuse(node, TOO_MANY)

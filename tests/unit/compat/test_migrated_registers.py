@@ -35,7 +35,7 @@ def values_after_overwrites(cluster):
 
 
 @pytest.mark.parametrize(("level", "size"), [(1, 3), (2, 3), (9, 1), (9, 3), (9, 5)])
-def test_overwrites_stay(level, size):
+def test_overwrites_survive_the_migration(level, size):
     cluster = stopped(level, size)
     migrate(cluster)
     assert values_after_overwrites(cluster) == {b"new"}

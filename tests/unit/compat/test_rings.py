@@ -111,7 +111,7 @@ def test_a_ring_that_a_majority_had_accepted_is_decided():
 @pytest.mark.parametrize("stage", [Stage.READ_OLD, Stage.READ_NEW])
 @pytest.mark.parametrize("regions", [("",), ("east", "west")], ids=["one region", "two regions"])
 @pytest.mark.parametrize("level", [1, 9])
-def test_a_plan_under_way_ends_and_keeps_every_write(regions, stage, level):
+def test_a_plan_in_progress_finishes_and_keeps_every_write(regions, stage, level):
     cluster = MembershipCluster(4 * len(regions), regions=regions)
     configure(cluster, b"locks", conflicts="none")
     written = [(bucket, key) for bucket in (b"b", b"locks") for key in KEYS[:10]]
@@ -148,7 +148,7 @@ def test_a_member_in_one_of_several_regions_of_level_1_is_filled_again(level, st
     ("level", "bucket", "traces"),
     [(1, b"locks", Traces()), (2, b"locks", Traces({b"locks": ANY})), (3, b"locks", Traces()), (2, DEFAULTS, None)],
 )
-def test_buckets_that_may_hold_transactions_without_traces_are_noted(level, bucket, traces):
+def test_buckets_that_may_hold_unmarked_transactions_are_noted(level, bucket, traces):
     """n3 has stopped before the bucket could have transactions, and gets its records later."""
     cluster = MembershipCluster()
     configure(cluster, bucket, conflicts="none")

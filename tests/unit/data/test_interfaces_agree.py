@@ -92,7 +92,7 @@ def in_bucket(bucket: str, commands: list[Words]) -> list[Words]:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("ttl", [0, 33])
 @pytest.mark.parametrize("seed", range(18))
-def test_alone_in_a_transaction_and_in_a_script(seed: int, ttl: int) -> None:
+def test_commands_agree_alone_in_a_transaction_and_in_a_script(seed: int, ttl: int) -> None:
     random, node, history = Random(seed), Node(ttl), []
     call = node.redis.call
     for _ in range(20):
@@ -192,7 +192,9 @@ async def compare_with_clients(node: Node, redis_socket: socket.socket, random: 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["none", "siblings"])
 @pytest.mark.parametrize("ttl", [0, 33])
-def test_alone_over_http_and_in_python(ttl: int, conflicts: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commands_agree_alone_over_http_and_in_python(
+    ttl: int, conflicts: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as listening,
         asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
@@ -209,7 +211,7 @@ def test_alone_over_http_and_in_python(ttl: int, conflicts: str, monkeypatch: py
 )
 @pytest.mark.parametrize("conflicts", ["none", "siblings"])
 @pytest.mark.parametrize(("lifetime", "ttl"), [("TTL b:k", 33), ("EXPIRE b:k 33", 23), ("PERSIST b:k", -1)])
-def test_a_write_restarts_the_buckets_ttl_and_keeps_a_lifetime_of_the_keys_own(
+def test_a_write_restarts_the_buckets_ttl_and_keeps_the_keys_own_ttl(
     command: str, conflicts: str, lifetime: str, ttl: int
 ) -> None:
     node = Node(33, conflicts)
@@ -220,7 +222,7 @@ def test_a_write_restarts_the_buckets_ttl_and_keeps_a_lifetime_of_the_keys_own(
     assert node.redis.call("TTL", "b:new" if "new" in command else "b:k") == ttl
 
 
-def test_a_garbage_collection_does_not_use_up_a_script() -> None:
+def test_a_garbage_collection_does_not_use_up_a_scripts_time() -> None:
     def pause(*_: object) -> None:
         if any(frame.f_code.co_name == "_on_call" for frame, _ in traceback.walk_stack(None)):
             paused.append(True)

@@ -230,12 +230,12 @@ def check_commands(pair: list[Stocked], commands: list[str]) -> None:
     assert not grown({line: [one.cost_of(lambda node: node.do(line)) for one in pair] for line in commands})  # noqa: B023
 
 
-def test_redis_commands(pair: list[Stocked]) -> None:
+def test_redis_reads_do_not_slow_down_with_unrelated_data(pair: list[Stocked]) -> None:
     check_commands(pair, lines(ANY_BUCKET) + lines(WITHOUT_CONFLICTS))
 
 
 @pytest.mark.extended
-def test_redis_commands_in_an_always_writable_bucket() -> None:
+def test_redis_reads_in_an_always_writable_bucket_do_not_slow_down_with_unrelated_data() -> None:
     check_commands([Stocked("siblings", keys) for keys in (SMALL, 10 * SMALL)], lines(ANY_BUCKET))
 
 
@@ -246,7 +246,7 @@ def test_a_search_that_stops_early_still_passes_the_members_outside_its_area(pai
         assert len(set(some) & set(every)) == len(some) == min(count, len(every))
 
 
-def test_http_routes(pair: list[Stocked]) -> None:
+def test_http_reads_do_not_slow_down_with_unrelated_data(pair: list[Stocked]) -> None:
     costs: dict[str, list[list[int]]] = {name: [] for name in PATHS}
 
     async def measure(node: Stocked) -> None:
@@ -269,7 +269,7 @@ def test_http_routes(pair: list[Stocked]) -> None:
     assert not grown(costs)
 
 
-def test_dynamodb_operations(pair: list[Stocked]) -> None:
+def test_dynamodb_reads_do_not_slow_down_with_unrelated_data(pair: list[Stocked]) -> None:
     costs: dict[str, list[list[int]]] = {}
     for node in pair:
         arn = node.add_table()

@@ -1,4 +1,4 @@
-"""Hinted handoff on whole nodes: when hints go home, in which order, how fast, and what counts as delivered."""
+"""Hinted handoff on whole nodes: when hints are delivered, in which order, how fast, and what counts as delivered."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def same_everywhere(cluster: SmallCluster, count: int) -> bool:
     return all(len(set(cluster.bodies(b"k%04d" % index))) == 1 for index in range(count))
 
 
-def test_hints_go_home_as_soon_as_it_is_back_and_only_then_leave() -> None:
+def test_hints_are_delivered_when_the_replica_returns_and_only_then_deleted() -> None:
     cluster = with_hints(20)
     cluster.world.run(5_000)
     assert cluster.hints() == {1: {3: 20}}
@@ -48,7 +48,7 @@ def test_hints_go_home_as_soon_as_it_is_back_and_only_then_leave() -> None:
     assert not any(place[0] == Space.HINTS for place in cluster.engines[1].data)
 
 
-def test_they_are_sent_in_key_order_a_bounded_number_at_a_time() -> None:
+def test_hints_are_sent_in_key_order_a_bounded_number_at_a_time() -> None:
     cluster = with_hints(3 * HINTS_IN_FLIGHT_MAX)
     cluster.sent.clear()
     cluster.join(3)
@@ -69,7 +69,7 @@ def test_they_are_sent_in_key_order_a_bounded_number_at_a_time() -> None:
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_they_are_paced_by_what_background_work_is_admitted() -> None:
+def test_hints_are_paced_by_the_budget_for_background_work() -> None:
     cluster = with_hints(200)
     begin_ms = cluster.world.now_ms
     granted = 0
@@ -107,7 +107,7 @@ def test_no_timer_of_an_ended_pass_disturbs_the_next() -> None:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("status", [Status.FENCED, Status.OVERLOADED, Status.STALE_RING])
-def test_a_refusal_is_not_success(status: Status) -> None:
+def test_a_refused_hint_does_not_count_as_delivered(status: Status) -> None:
     cluster = with_hints(5)
     transmit = cluster.transmit
     refusing = True
@@ -126,7 +126,7 @@ def test_a_refusal_is_not_success(status: Status) -> None:
     assert cluster.hints() == {}
 
 
-def test_silence_is_not_success_and_what_was_lost_is_sent_again() -> None:
+def test_an_unanswered_hint_is_sent_again() -> None:
     cluster = with_hints(5)
     cluster.join(3)
     cluster.muted = {3}
@@ -139,7 +139,7 @@ def test_silence_is_not_success_and_what_was_lost_is_sent_again() -> None:
 
 
 @pytest.mark.extended
-def test_a_home_that_dies_in_the_middle_gets_the_rest_after_its_return() -> None:
+def test_a_replica_that_dies_during_delivery_gets_the_rest_after_its_return() -> None:
     cluster = with_hints(100)
     cluster.join(3)
     cluster.world.run(2.5)
@@ -152,7 +152,7 @@ def test_a_home_that_dies_in_the_middle_gets_the_rest_after_its_return() -> None
     assert same_everywhere(cluster, 100)
 
 
-def test_a_hint_that_grew_while_it_was_on_its_way_stays_and_goes_again() -> None:
+def test_a_hint_that_grew_in_flight_is_kept_and_sent_again() -> None:
     cluster = with_hints(1)
     cluster.join(3)
     cluster.world.run(0.5)
@@ -173,7 +173,7 @@ def test_a_hint_that_grew_while_it_was_on_its_way_stays_and_goes_again() -> None
     assert b"more" in cluster.values(3, b"k0000", r=1)
 
 
-def test_hints_survive_a_restart_of_the_holder_and_of_the_home() -> None:
+def test_hints_survive_a_restart_of_the_fallback_and_of_the_replica() -> None:
     cluster = with_hints(30)
     cluster.kill(1)
     cluster.boot(1)
@@ -198,7 +198,7 @@ def test_a_damaged_hint_is_reported_and_does_not_hold_up_the_others() -> None:
     assert cluster.counter("hints_delivered") == 2
 
 
-def test_a_fenced_holder_neither_delivers_nor_forgets() -> None:
+def test_a_fenced_fallback_neither_delivers_nor_drops_hints() -> None:
     cluster = with_hints(3)
     cluster.nodes[1].on_disk_failed(StorageError("Input/output error"))
     cluster.join(3)
@@ -206,7 +206,7 @@ def test_a_fenced_holder_neither_delivers_nor_forgets() -> None:
     assert cluster.hints() == {1: {3: 3}}
 
 
-def test_full_hint_stores_shed_with_a_time_to_come_back_and_nothing_is_done() -> None:
+def test_full_hint_stores_refuse_a_write_with_a_retry_time() -> None:
     cluster = SmallCluster(size=5, options=NodeOptions(hints_bytes_max=60))
     write_replicas, fallbacks = cluster.preference_list(b"k")
     for number in cluster.nodes:
@@ -223,7 +223,7 @@ def test_full_hint_stores_shed_with_a_time_to_come_back_and_nothing_is_done() ->
     assert write_replicas
 
 
-def test_a_hint_that_its_home_never_takes_holds_up_no_other() -> None:
+def test_a_hint_that_its_replica_never_accepts_does_not_block_others() -> None:
     cluster = with_hints(2 * HINTS_IN_FLIGHT_MAX)
     transmit = cluster.transmit
 
@@ -261,7 +261,7 @@ def test_large_hints_go_a_few_at_a_time() -> None:
 
 
 @pytest.mark.sources
-def test_a_hint_that_would_be_too_large_to_be_delivered_is_never_made(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_hint_too_large_to_deliver_is_never_stored(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store, "EXCHANGE_RECORD_BYTES_MAX", 1_000)
     cluster = with_hints(1)
     before = cluster.nodes[1].storage.hints.page(3, b"", 1)

@@ -39,7 +39,7 @@ def with_ring(ring: StagedRing) -> ClusterMetadata:
 @pytest.mark.parametrize(
     "found", [steady(), steady(1), with_ring(joining()), with_ring(next_stage(joining()))], ids=["4", "1", "old", "new"]
 )
-def test_what_is_decided_is_what_was_wanted(found: ClusterMetadata) -> None:
+def test_metadata_survives_encoding_unchanged(found: ClusterMetadata) -> None:
     value = to_value(found, forced=2)
     assert of_value(value) == found
     assert (value.cluster_id, value.position, value.voters) == ("c" * 32, (2, found.ring.version), voters(found.ring))
@@ -50,7 +50,7 @@ def changed(value: RingValue, **changes: object) -> RingValue:
     return msgspec.structs.replace(value, **changes)
 
 
-def test_a_value_that_is_not_what_its_envelope_says_is_refused() -> None:
+def test_a_value_that_does_not_match_its_envelope_is_refused() -> None:
     value = to_value(steady(), 0)
     for wrong in (
         changed(value, version=9),
@@ -67,7 +67,7 @@ def test_a_value_that_holds_no_metadata_is_refused(body: bytes) -> None:
         of_value(changed(to_value(steady(), 0), body=body))
 
 
-def test_a_ring_that_no_node_could_go_by_is_refused() -> None:
+def test_an_unusable_ring_is_refused() -> None:
     good = ring_of(4)
     joint = joining()
     assert joint.transition is not None
@@ -84,7 +84,7 @@ def test_a_ring_that_no_node_could_go_by_is_refused() -> None:
             of_value(to_value(with_ring(ring), 0))
 
 
-def test_what_is_too_large_is_refused_before_anybody_is_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_metadata_is_refused_before_it_is_proposed(monkeypatch: pytest.MonkeyPatch) -> None:
     found = steady()
     monkeypatch.setattr(module, "BUCKETS_MAX", 0)
     with pytest.raises(CallerError, match="0 buckets have properties of their own"):
@@ -113,7 +113,7 @@ def test_the_largest_cluster_fits() -> None:
     assert of_value(value).buckets == table
 
 
-def test_readers_see_the_side_that_is_read() -> None:
+def test_readers_see_the_replicas_that_serve_reads() -> None:
     ring = ring_of(3)
     first = joining()
     second = next_stage(first)
@@ -127,7 +127,7 @@ def test_readers_see_the_side_that_is_read() -> None:
         assert all(lists.of(partition, 3).replicas[0] == joint.owners[partition] for partition in range(16))
 
 
-def test_who_votes_is_who_is_read_and_lives() -> None:
+def test_voters_are_the_live_members_that_serve_reads() -> None:
     """A joining node that dies cannot block the vote to abort its plan."""
     ring = ring_of(4)
     first = start(ring, plan_replace(ring, [2], [member(5)], QUORUMS))
@@ -141,7 +141,7 @@ def test_who_votes_is_who_is_read_and_lives() -> None:
     assert voters(msgspec.structs.replace(nobody, transition=alone)) == (1,), "a ring always has voters"
 
 
-def test_quorums_are_those_of_all_buckets_each_once() -> None:
+def test_each_distinct_quorum_of_the_buckets_is_listed_once() -> None:
     settings = {b"same": BucketSettings(n=3), b"one": ONE, b"ttl": BucketSettings(ttl=9)}
     found = ClusterMetadata(ring_of(3), BucketTable(buckets=settings))
     assert quorums(found) == [Quorum(3, 2, 2), Quorum(1, 1, 1)]
@@ -155,7 +155,7 @@ def test_quorums_are_those_of_all_buckets_each_once() -> None:
     }
 
 
-def test_readers_go_by_the_quorums_of_their_side_and_by_all_else_that_is_set() -> None:
+def test_readers_use_the_quorums_of_their_side_and_all_other_current_settings() -> None:
     table, former = BucketTable(buckets={b"a": BucketSettings(n=1, ttl=9)}), BucketTable(2, BucketSettings(r=1))
     old = ClusterMetadata(joining(), table, former).read_table()
     assert (old.properties(b"a").n, old.properties(b"a").r, old.properties(b"a").ttl) == (2, 1, 9)

@@ -49,7 +49,7 @@ def test_an_admin_has_every_right() -> None:
     assert account.everything and account.reads(b"payroll") and account.writes(b"payroll")
 
 
-def test_buckets_that_were_judged_take_bounded_memory() -> None:
+def test_the_cache_of_checked_buckets_is_bounded() -> None:
     account = Account("shop", SHOP)
     for number in range(3 * BUCKETS_REMEMBERED_MAX):
         assert not account.reads(b"b%d" % number)
@@ -70,7 +70,7 @@ def test_a_password_changes_in_two_steps() -> None:
     assert users["shop"].write == ["carts*"], "the rights stay"
 
 
-def test_only_what_is_named_changes() -> None:
+def test_only_the_named_fields_of_a_user_change() -> None:
     users = changed_users({"shop": SHOP}, "shop", UserChange(read=[]), None)
     assert users["shop"] == User([], SHOP.write, False, SHOP.passwords)
     assert changed_users(users, "shop", UserChange(admin=True), None)["shop"].admin
@@ -90,12 +90,12 @@ def test_only_what_is_named_changes() -> None:
         ("shop", UserChange(write=[f"b{number}" for number in range(PATTERNS_MAX + 1)]), "use a prefix"),
     ],
 )
-def test_what_makes_no_sense_is_refused(name: str, change: UserChange, words: str) -> None:
+def test_invalid_changes_are_refused(name: str, change: UserChange, words: str) -> None:
     with pytest.raises(CallerError, match=words):
         changed_users({}, name, change, OLD)
 
 
-def test_who_is_not_there_cannot_be_changed_or_deleted() -> None:
+def test_an_unknown_user_cannot_be_changed_or_deleted() -> None:
     with pytest.raises(CallerError, match="there is no user 'shop'"):
         changed_users({}, "shop", UserChange(), None)
     with pytest.raises(CallerError, match="there is no user 'shop'"):
@@ -112,7 +112,7 @@ def test_passwords_are_found_by_their_hashes() -> None:
     assert matching_random(PASSWORD.encode(), hashes) is None
 
 
-def test_no_document_has_a_hash() -> None:
+def test_no_document_contains_a_password_hash() -> None:
     assert users_document({"shop": SHOP})["shop"] == {
         "admin": False, "read": ["catalog"], "write": ["carts*"], "passwords": 1,
     }  # fmt: skip

@@ -45,12 +45,12 @@ def hosts_of(ring: StagedRing, n: int = 3) -> set[int]:
         *((name, None) for name in ("n4", "n4.", ".2", "n4.02", "n4.0", "n4.x", "n4.²", "n4.-1", "")),
     ],
 )
-def test_names_of_workers_are_told_from_others(name: str, parts: tuple[str, int] | None) -> None:
+def test_names_of_workers_are_distinguished_from_other_names(name: str, parts: tuple[str, int] | None) -> None:
     assert split_worker_name(name) == parts
     assert parts is None or worker_name(*parts) == name
 
 
-def test_a_host_is_meant_by_the_name_that_its_workers_begin_with() -> None:
+def test_the_common_prefix_of_its_workers_names_a_host() -> None:
     everybody = [worker(1, "n1", 10), worker(2, "n1", 2), worker(3, "n2", 1), member(4)]
     assert [one.number for one in called(everybody, "n1")] == [2, 1], "in the order of their indices"
     assert [one.number for one in called(everybody, "n1.10")] == [1]
@@ -74,7 +74,7 @@ def test_a_name_may_be_given_without_its_domain() -> None:
         called(everybody, "db-2")
 
 
-def test_members_on_different_hosts_are_never_taken_for_workers_of_one() -> None:
+def test_members_on_different_hosts_are_never_mistaken_for_workers_of_one() -> None:
     strangers = [worker(1, "10.0.0", 1), msgspec.structs.replace(worker(2, "10.0.0", 2), host="elsewhere")]
     with pytest.raises(CallerError, match=r"10\.0\.0\.1, 10\.0\.0\.2 are on different hosts"):
         called(strangers, "10.0.0")
@@ -138,7 +138,7 @@ def test_a_weight_is_given_to_all_workers_of_a_host() -> None:
     assert [one.weight for one in after.members] == [2, 2, 1, 1, 1, 1]
 
 
-def test_a_host_that_is_all_there_is_cannot_leave() -> None:
+def test_the_only_host_cannot_leave() -> None:
     ring = staged(create_ring("c" * 32, workers_of(1, 2), 16))
     with pytest.raises(CallerError, match="cannot remove all members"):
         plan_leave(ring, [1, 2], [Quorum(1, 1, 1)])

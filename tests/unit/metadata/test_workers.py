@@ -41,19 +41,19 @@ def test_all_workers_join_by_one_plan_and_leave_by_one() -> None:
 
 
 @pytest.mark.extended
-def test_a_host_takes_the_place_of_a_node() -> None:
+def test_a_host_can_replace_a_node() -> None:
     cluster = with_waiting_host("n9", 4, 5)
     cluster.begin(1, MembershipChange("replace", "n2", by="n9"))
     cluster.check_all()
     assert names(cluster) == ["n1", "n9.1", "n3", "n9.2"]
 
 
-def test_one_worker_is_meant_by_its_own_name() -> None:
+def test_a_single_worker_can_be_named() -> None:
     cluster = with_waiting_host("n9", 4, 5)
     assert [one["name"] for one in cluster.plan(1, MembershipChange("join", "n9.2"))["joining"]] == ["n9.2"]
 
 
-def test_a_plan_that_was_made_before_another_worker_came_does_not_hold() -> None:
+def test_a_plan_made_before_another_worker_appeared_is_invalid() -> None:
     cluster = with_waiting_host("n9", 4)
     plan = cluster.plan(1, MembershipChange("join", "n9"))
     cluster.wait_to_join(5, name="n9.2", host="h9")

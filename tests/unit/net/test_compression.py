@@ -15,7 +15,7 @@ from quorate.net.framing import BODY_BYTES_MAX
 from quorate.node.messages import CODEC
 
 
-def test_what_is_worth_it_is_compressed_and_comes_back() -> None:
+def test_compressible_frames_are_compressed_and_restored() -> None:
     body = encode_messages([Probe(number) for number in range(1_000)])
     small = Compressor().shrink(body)
     assert small[0] == COMPRESSED and len(small) < len(body) / 2
@@ -23,14 +23,14 @@ def test_what_is_worth_it_is_compressed_and_comes_back() -> None:
     assert expanded(memoryview(small)) == body
 
 
-def test_no_list_of_messages_is_taken_for_a_compressed_one() -> None:
+def test_no_list_of_messages_is_mistaken_for_a_compressed_one() -> None:
     for count in (0, 1, 15, 16, 70_000):
         assert encode_messages([Probe(1)] * count)[0] != COMPRESSED
     with pytest.raises(PeerError):
         CODEC.decode(bytes([COMPRESSED]))
 
 
-def test_small_and_random_bodies_go_as_they_are() -> None:
+def test_small_and_random_bodies_are_sent_uncompressed() -> None:
     compressor, noise = Compressor(), random.Random(1).randbytes(10_000)
     assert compressor.shrink(b"a" * 100) == b"a" * 100
     assert compressor.shrink(noise) == noise
@@ -39,7 +39,7 @@ def test_small_and_random_bodies_go_as_they_are() -> None:
 
 
 @pytest.mark.parametrize("cut", [1, 5, -1])
-def test_a_frame_that_is_damaged_costs_its_sender_the_connection(cut: int) -> None:
+def test_a_damaged_frame_closes_the_senders_connection(cut: int) -> None:
     with pytest.raises(PeerError):
         expanded(zlib.compress(b"a" * 1_000, 1)[:cut])
 

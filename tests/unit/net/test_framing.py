@@ -81,14 +81,14 @@ def test_a_bad_length_is_refused_at_its_fourth_byte(length: int) -> None:
         read_all(reader, length.to_bytes(4, "big")[3:])
 
 
-def test_the_limit_counts_what_follows_the_length() -> None:
+def test_the_limit_counts_the_bytes_after_the_length() -> None:
     assert read_all(FrameReader(100), frame(b"x" * 92)) == [(1.0, b"x" * 92)]
     with pytest.raises(PeerError, match="declares 101 bytes"):
         read_all(FrameReader(100), frame(b"x" * 93))
 
 
 @pytest.mark.parametrize("sent_ms", [math.nan, math.inf, -math.inf, -1.0, 1e300])
-def test_a_time_that_no_clock_shows_is_refused(sent_ms: float) -> None:
+def test_an_impossible_send_time_is_refused(sent_ms: float) -> None:
     with pytest.raises(PeerError, match="invalid send time"):
         read_all(FrameReader(100), frame(b"abc", sent_ms))
 
@@ -154,7 +154,7 @@ def test_a_large_frame_is_not_copied_again_and_again() -> None:
 # Age.
 
 
-def test_the_fastest_frame_has_no_age_and_others_have_what_they_waited() -> None:
+def test_the_fastest_frame_has_age_zero_and_others_the_time_that_they_waited() -> None:
     age = FrameAge()
     assert age.of(100.0, 5100.0) == 0.0
     assert age.of(200.0, 5230.0) == pytest.approx(30.0, abs=0.2)
@@ -222,7 +222,7 @@ def test_messages_survive_the_wire(batch: list[PeerMessage]) -> None:
 
 @examples(25)
 @given(messages)
-def test_a_message_never_takes_more_than_it_weighs(message: PeerMessage) -> None:
+def test_a_message_is_never_larger_than_its_estimate(message: PeerMessage) -> None:
     size = len(encode_messages([message]))
     assert size <= CODEC.weigh(message) <= size + LIGHT_BYTES
 
@@ -246,7 +246,7 @@ def test_a_ping_is_an_empty_list() -> None:
         b"\x91\x9a\x02\x01\x00" + b"\x91" * 100_000,  # nested without end, in a field from the future
     ],
 )
-def test_anything_else_is_the_peers_error_and_takes_no_memory(body: bytes) -> None:
+def test_malformed_frames_raise_a_peer_error_and_allocate_nothing(body: bytes) -> None:
     tracemalloc.start()
     try:
         with pytest.raises(PeerError, match="no valid messages"):
@@ -272,7 +272,7 @@ def test_an_address_is_host_and_port(text: str, parts: tuple[str, int]) -> None:
 @pytest.mark.parametrize(
     "text", ["", "host", "host:", ":7601", "::1:7601", "host:65536", "host:-1", "host:0", "host:٣", "h:1x"]
 )
-def test_what_is_no_address_is_the_callers_error(text: str) -> None:
+def test_an_invalid_address_raises_a_caller_error(text: str) -> None:
     with pytest.raises(CallerError):
         split_address(text)
 

@@ -29,7 +29,7 @@ from tests.sampling import examples
 from tests.unit.net.handshakes import DEPARTED, MEMBERS, acceptor, dialer, encode, exchange, nonce, refusal
 
 
-def test_two_members_get_to_know_each_other() -> None:
+def test_two_members_identify_each_other() -> None:
     ours, theirs = dialer(), acceptor()
     wire = exchange(ours, theirs)
     assert [msgspec.msgpack.decode(body, type=Hello | Proof | Welcome | Refusal).__class__ for body in wire] == [
@@ -89,7 +89,7 @@ def test_a_member_that_the_ring_does_not_know_is_refused() -> None:
         Identity("", CANDIDATE, member_id(2), "n2"),
     ],
 )
-def test_a_removed_node_is_refused_by_that_name_and_can_be_sure_of_it(claim: Identity) -> None:
+def test_a_removed_node_is_refused_as_removed_and_can_verify_that(claim: Identity) -> None:
     """The node returns from a snapshot with the right secret. It is refused whether its number, its id or both
     match."""
     expected = None if claim.number == CANDIDATE else 1
@@ -99,12 +99,12 @@ def test_a_removed_node_is_refused_by_that_name_and_can_be_sure_of_it(claim: Ide
     assert told.reason.endswith("start it with an empty data directory, and join it as a new node")
 
 
-def test_who_does_not_hold_the_secret_is_not_told_who_was_removed() -> None:
+def test_a_node_without_the_secret_is_not_told_about_removals() -> None:
     _, error, told = refusal(dialer(secret=b"wrong"), acceptor(members=REMAINING, departed=DEPARTED))
     assert error.code == told.code == RefusalCode.WRONG_SECRET and not told.proven
 
 
-def test_a_removal_that_no_member_proved_is_not_believed() -> None:
+def test_an_unproven_removal_is_ignored() -> None:
     """Anyone at a member's address can announce a removal. The node believes it only with a valid HMAC."""
 
     for mac in (b"", b"\0" * 32):
@@ -155,7 +155,7 @@ def test_a_number_above_all_known_ones_is_a_member_of_a_newer_ring() -> None:
 
 
 @pytest.mark.parametrize("number", [-1, 4])
-def test_a_number_that_nobody_has_and_that_is_below_others_is_unknown(number: int) -> None:
+def test_an_unused_number_below_existing_ones_is_unknown(number: int) -> None:
     departed = [Departed(5, member_id(5))]
     who, error, _ = refusal(
         dialer(identity=msgspec.structs.replace(make_identity(7), number=number)), acceptor(departed=departed)
@@ -176,7 +176,7 @@ def test_a_newcomer_has_to_prove_the_secret() -> None:
 
 
 def test_a_member_under_another_id_is_refused() -> None:
-    """Member 2 was replaced; the old machine still believes to be member 2."""
+    """Member 2 was replaced, and the old machine still considers itself member 2."""
     impostor = msgspec.structs.replace(make_identity(2), id="ab" * 16)
     who, error, _ = refusal(dialer(identity=impostor), acceptor())
     assert who == "acceptor" and error.code == RefusalCode.WRONG_IDENTITY
@@ -191,7 +191,7 @@ def test_our_own_number_under_another_id_is_refused() -> None:
         assert who == "acceptor" and error.code == RefusalCode.WRONG_IDENTITY
 
 
-def test_ourselves_are_refused() -> None:
+def test_a_connection_to_ourselves_is_refused() -> None:
     who, error, told = refusal(dialer(1, identity=make_identity(1)), acceptor())
     assert who == "acceptor" and error.code == told.code == RefusalCode.SELF
 
@@ -219,14 +219,14 @@ def test_an_acceptor_that_skips_the_proof_is_refused_by_the_dialer() -> None:
 
 
 @pytest.mark.parametrize("mac", [b"", b"\0" * 31, b"\0" * 33])
-def test_a_proof_of_any_length_is_judged(mac: bytes) -> None:
+def test_a_proof_of_any_length_is_checked(mac: bytes) -> None:
     theirs = acceptor()
     theirs.receive(dialer().start() or b"")
     with pytest.raises(HandshakeRefused):
         theirs.receive(encode(Proof(mac)))
 
 
-def test_refusals_are_told_apart_by_who_spoke() -> None:
+def test_refusals_record_which_side_refused() -> None:
     with pytest.raises(HandshakeRefused) as error:
         dialer().receive(encode(Refusal("any\ncode" * 100, "line\x1b[31m\nbreak" * 1000)))
     assert error.value.answer is None
@@ -341,7 +341,7 @@ def test_our_own_hello_echoed_is_refused() -> None:
 
 
 def test_a_proof_cannot_be_relayed_to_a_third_member() -> None:
-    """Member 2 dials the attacker, who passes everything on to member 3, to be taken there for member 2's choice."""
+    """Member 2 dials the attacker, who relays everything to member 3 in order to be accepted there as member 2."""
     ours, third = dialer(expected=1), acceptor(identity=make_identity(3))
     answer = third.receive(ours.start() or b"")
     with pytest.raises(HandshakeRefused, match="the address of member 1"):
@@ -400,7 +400,7 @@ def test_a_nonce_has_one_length(size: int) -> None:
         acceptor().receive(encode(msgspec.structs.replace(hello, nonce=b"n" * size)))
 
 
-def test_what_a_stranger_calls_itself_cannot_harm_the_log() -> None:
+def test_a_strangers_name_cannot_harm_the_log() -> None:
     hostile = msgspec.structs.replace(make_identity(2), name="\x1b[2J\n" * 300, id="x\r\n" * 300)
     _, error, told = refusal(dialer(identity=hostile), acceptor())
     for text in (error.reason, told.reason):
@@ -410,7 +410,7 @@ def test_what_a_stranger_calls_itself_cannot_harm_the_log() -> None:
 # Secrets, keys and relays.
 
 
-def test_the_secret_alone_makes_no_member() -> None:
+def test_the_secret_alone_does_not_make_a_node_a_member() -> None:
     """The cluster secret admits a node neither under a known member number nor as a newcomer."""
     for identity in (make_identity(2), make_identity(99)):
         ours = Handshake(
@@ -421,7 +421,7 @@ def test_the_secret_alone_makes_no_member() -> None:
         assert "--cluster FILE" in told.reason
 
 
-def test_during_a_rotation_members_connect_whatever_they_have_heard_of_it() -> None:
+def test_members_connect_at_any_stage_of_a_rotation() -> None:
     old, both, new = (b"old",), (b"old", b"new"), (b"new",)
     for one, other in ((old, both), (both, old), (both, both), (both, new), (new, both)):
         ours = Handshake(Role.DIALER, make_identity(2), credentials(*one), MEMBERS, nonce(7), 1)
@@ -430,7 +430,7 @@ def test_during_a_rotation_members_connect_whatever_they_have_heard_of_it() -> N
         assert ours.done and theirs.done, (one, other)
 
 
-def test_who_has_missed_a_rotation_is_told_what_to_do() -> None:
+def test_a_member_that_has_missed_a_rotation_gets_advice() -> None:
     for one, other in ((b"old", b"new"), (b"new", b"old")):
         _, error, told = refusal(dialer(secret=one), acceptor(secret=other))
         assert error.code == told.code == RefusalCode.WRONG_SECRET
@@ -445,7 +445,7 @@ def test_a_removal_is_proven_by_whichever_key_both_have() -> None:
     assert refusal(ours, theirs)[2].proven
 
 
-def test_a_relay_between_two_members_is_found_out() -> None:
+def test_a_relay_between_two_members_is_detected() -> None:
     """It knows no secret, and passes every frame on. Each side has seen the certificate of the relay, or its own."""
     ours, theirs = dialer(), acceptor()
     assert theirs.start(b"the certificate of the acceptor") is None

@@ -17,7 +17,7 @@ def candidate(cluster_id: str = "", secret: bytes = SECRET) -> Handshake:
 
 
 @pytest.mark.parametrize("cluster_id", ["", CLUSTER_ID])
-def test_a_candidate_and_a_member_get_to_know_each_other(cluster_id: str) -> None:
+def test_a_candidate_and_a_member_identify_each_other(cluster_id: str) -> None:
     ours, theirs = candidate(cluster_id), acceptor(departed=DEPARTED)
     exchange(ours, theirs)
     assert ours.peer is not None and theirs.peer is not None
@@ -26,7 +26,7 @@ def test_a_candidate_and_a_member_get_to_know_each_other(cluster_id: str) -> Non
     assert (theirs.peer.number, theirs.peer.id, theirs.peer.name) == (CANDIDATE, "ca" * 16, "n9")
 
 
-def test_a_candidate_that_has_become_a_member_meanwhile_is_let_in() -> None:
+def test_a_candidate_that_has_just_become_a_member_is_admitted() -> None:
     """The candidate does not know yet that it has joined, and learns it over this connection."""
     joined = {**MEMBERS, 9: msgspec.structs.replace(make_member(9), id="ca" * 16)}
     theirs = acceptor(members=joined)
@@ -39,14 +39,14 @@ def test_a_candidate_has_to_prove_the_secret() -> None:
     assert who == "acceptor" and error.code == told.code == RefusalCode.WRONG_SECRET
 
 
-def test_a_candidate_believes_nobody_without_the_secret() -> None:
+def test_a_candidate_trusts_no_peer_without_the_secret() -> None:
     ours, theirs = candidate(), acceptor(secret=b"guess")
     ours.receive(theirs.receive(ours.start() or b"") or b"")
     with pytest.raises(HandshakeRefused, match="wrong secret"):
         ours.receive(encode(Welcome(b"\0" * 32)))
 
 
-def test_a_candidate_that_knows_its_cluster_gets_into_no_other() -> None:
+def test_a_candidate_that_knows_its_cluster_joins_no_other() -> None:
     who, error, told = refusal(candidate("d2" * 16), acceptor())
     assert who == "acceptor" and error.code == told.code == RefusalCode.WRONG_CLUSTER
     elsewhere = acceptor(identity=msgspec.structs.replace(make_identity(1), cluster_id="d2" * 16))
@@ -56,7 +56,7 @@ def test_a_candidate_that_knows_its_cluster_gets_into_no_other() -> None:
         ours.receive(answer or b"")
 
 
-def test_only_a_candidate_may_know_no_cluster() -> None:
+def test_only_a_candidate_may_have_no_cluster_id() -> None:
     nowhere = msgspec.structs.replace(make_identity(2), cluster_id="")
     assert refusal(dialer(identity=nowhere), acceptor())[1].code == RefusalCode.WRONG_CLUSTER
     answer = encode(msgspec.msgpack.decode(acceptor().receive(dialer().start() or b"") or b"", type=Hello))
@@ -72,7 +72,7 @@ def founder(secret: bytes = SECRET) -> Handshake:
 
 
 @pytest.mark.parametrize("cluster_id", ["", CLUSTER_ID])
-def test_two_candidates_get_to_know_each_other(cluster_id: str) -> None:
+def test_two_candidates_identify_each_other(cluster_id: str) -> None:
     ours, theirs = candidate(cluster_id), founder()
     exchange(ours, theirs)
     assert ours.peer is not None and theirs.peer is not None
@@ -81,7 +81,7 @@ def test_two_candidates_get_to_know_each_other(cluster_id: str) -> None:
     assert refusal(candidate(secret=b"wrong"), founder())[1].code == RefusalCode.WRONG_SECRET
 
 
-def test_a_member_and_a_candidate_that_was_dialled_do_not_connect() -> None:
+def test_a_member_that_dials_a_candidate_does_not_connect() -> None:
     who, error, told = refusal(dialer(), founder())
     assert who == "acceptor" and error.code == told.code == RefusalCode.NO_MEMBER
     hello = Hello("quorate", FEATURE_LEVEL_MAX, FEATURE_LEVEL_MAX, CLUSTER_ID, CANDIDATE, "cb" * 16, "n8", nonce(3))

@@ -36,7 +36,7 @@ CHECKED_AS_A_WHOLE = ["BucketTable", "BucketSettings"]
 
 
 def unbounded(kind: inspect.Type, where: str) -> Iterator[str]:
-    """The places in a type that hold a number or a text of any size, or any number of elements."""
+    """Return the places in a type that allow a number or text of any size, or any number of elements."""
     match kind:
         case inspect.IntType() | inspect.FloatType():
             if kind.ge is None:
@@ -96,6 +96,6 @@ def test_a_field_without_a_range_is_found() -> None:
         Read(1, 1_000, 1, bytes(4_200), True),
     ],
 )
-def test_the_decoder_refuses_what_lies_outside(message: PeerMessage) -> None:
+def test_the_decoder_refuses_values_out_of_range(message: PeerMessage) -> None:
     with pytest.raises(msgspec.ValidationError):
         msgspec.msgpack.decode(msgspec.msgpack.encode(message), type=CODEC.union)

@@ -40,7 +40,7 @@ def test_two_writers_with_one_context_make_siblings_and_a_third_resolves_them() 
     assert [cluster.values(node, b"k") for node in (1, 2, 3)] == [[b"c"]] * 3
 
 
-def test_a_put_with_the_empty_context_stands_beside_everything() -> None:
+def test_a_put_with_the_empty_context_adds_a_sibling() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"a")
     cluster.put(1, b"k", b"b", EMPTY_CONTEXT)
@@ -88,7 +88,7 @@ def test_agreeing_replicas_answer_with_digests_only() -> None:
     assert [reply.body for reply in replies] == [b""]
 
 
-def test_one_node_down_does_not_matter_two_are_unavailable_and_named() -> None:
+def test_requests_survive_one_node_down_and_name_both_when_two_are_down() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"a")
     cluster.kill(3)
@@ -101,7 +101,7 @@ def test_one_node_down_does_not_matter_two_are_unavailable_and_named() -> None:
         assert sorted(result.missing) == ["n2", "n3"]
 
 
-def test_what_was_refused_as_not_done_never_appears() -> None:
+def test_a_write_that_was_refused_as_not_done_never_appears() -> None:
     cluster = SmallCluster()
     cluster.kill(2)
     cluster.kill(3)
@@ -110,7 +110,7 @@ def test_what_was_refused_as_not_done_never_appears() -> None:
     assert cluster.values(1, b"k", r=3) == []
 
 
-def test_a_put_that_times_out_is_unknown_and_a_get_unavailable() -> None:
+def test_a_timed_out_put_is_unknown_and_a_timed_out_get_unavailable() -> None:
     cluster = SmallCluster()
     cluster.muted = {2, 3}
     put = cluster.put(1, b"k", b"v")
@@ -132,7 +132,7 @@ def test_a_silent_replica_is_replaced_by_another_in_a_get() -> None:
         assert cluster.world.now_ms - before < 100
 
 
-def test_read_repair_brings_a_delete_as_well() -> None:
+def test_read_repair_spreads_a_delete_as_well() -> None:
     cluster = SmallCluster()
     assert isinstance(cluster.put(1, b"k", b"v", w=3), PutResult)
     cluster.world.run(50)
@@ -150,7 +150,7 @@ def test_read_repair_brings_a_delete_as_well() -> None:
 @pytest.mark.sources
 def test_a_read_repair_that_drops_tombstones_is_caught() -> None:
     with caught("read-repair-drops-tombstones"):
-        test_read_repair_brings_a_delete_as_well()
+        test_read_repair_spreads_a_delete_as_well()
 
 
 def test_read_repair_brings_a_replica_up_to_date() -> None:
@@ -165,7 +165,7 @@ def test_read_repair_brings_a_replica_up_to_date() -> None:
     assert len(set(cluster.bodies(b"k"))) == 1
 
 
-def test_a_coordinator_that_is_behind_answers_with_what_a_quorum_holds() -> None:
+def test_an_outdated_coordinator_answers_with_what_a_quorum_holds() -> None:
     cluster = SmallCluster()
     first = cluster.put(1, b"k", b"old")
     assert isinstance(first, PutResult)
@@ -217,7 +217,7 @@ def test_a_retry_after_a_restart_leaves_the_record_unchanged() -> None:
 
 
 def test_a_put_with_the_context_of_a_retried_one_replaces_what_every_attempt_wrote() -> None:
-    """Whoever repeated a write was once in conflict with himself."""
+    """A retried write must not conflict with its own first attempt."""
     cluster = SmallCluster()
     for one, other in ((1, 2), (1, 3), (2, 3)):
         cluster.cut(one, other)
@@ -235,7 +235,7 @@ def test_a_put_with_the_context_of_a_retried_one_replaces_what_every_attempt_wro
 @pytest.mark.parametrize("other", [{"value": b"w"}, {"content_type": "text/plain"}, {"value": b"", "delete": True}])
 @pytest.mark.parametrize("node", [1, 2])
 def test_the_operation_id_of_another_write_is_refused(node: int, other: dict[str, Any]) -> None:
-    """Such a write was once acknowledged, and not done."""
+    """Such a write must not be acknowledged without being applied."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v", operation=7)
     cluster.world.run(5)
@@ -245,7 +245,7 @@ def test_the_operation_id_of_another_write_is_refused(node: int, other: dict[str
     assert cluster.values(1, b"k", r=3) == [b"v"]
 
 
-def test_a_retried_write_is_known_after_its_lifetime_was_changed_and_a_retried_delete_too() -> None:
+def test_a_retried_write_or_delete_is_recognised_after_a_ttl_change() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v", operation=7)
     request = ExpiryRequest(b"b", b"k", cluster.ports[1].wall_ms() + 3_600_000)
@@ -279,7 +279,7 @@ def test_a_full_disk_stops_writes_until_there_is_room() -> None:
     assert cluster.nodes[1].reachable(1)
 
 
-def test_a_damaged_record_is_never_an_answer_and_is_repaired() -> None:
+def test_a_damaged_record_is_never_returned_and_is_repaired() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     cluster.world.run(10)
@@ -394,7 +394,7 @@ def test_a_listing_of_a_bucket_that_became_last_write_wins_agrees_with_a_get() -
     assert page.keys == [b"k"]
 
 
-def test_a_listing_by_prefix_and_a_bad_cursor() -> None:
+def test_a_listing_honours_its_prefix_and_refuses_a_bad_cursor() -> None:
     cluster = SmallCluster()
     for key in (b"a1", b"a2", b"b1", b"\xff\xff", b"\xff"):
         cluster.put(1, key, b"v")
@@ -420,7 +420,7 @@ def test_expired_requests_are_dropped_not_done() -> None:
     assert not cluster.sent
 
 
-def test_too_much_in_flight_is_shed_at_once() -> None:
+def test_excess_requests_are_shed_immediately() -> None:
     cluster = SmallCluster()
     cluster.nodes[1].load.in_flight_bytes = 1 << 40
     result = cluster.put(1, b"k", b"v")
@@ -438,8 +438,8 @@ def test_forty_blind_writers_meet_the_sibling_cap_with_a_clear_error() -> None:
     assert "siblings" in results[100].message
 
 
-def test_peers_that_are_told_do_not_lack_one_that_is_only_suspected() -> None:
-    """A suspicion ends without any change of connections, so that nobody would be told that the peer is back."""
+def test_a_merely_suspected_peer_is_not_listed_as_missing() -> None:
+    """A suspicion ends without any change of connections, so no event would announce that the peer is back."""
     cluster = SmallCluster()
     node = cluster.nodes[1]
     cluster.world.run(1_000)

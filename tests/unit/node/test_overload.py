@@ -12,7 +12,7 @@ from quorate.values.requests import PutRequest
 from tests.unit.small_cluster import SmallCluster
 
 
-def test_above_the_limit_requests_are_shed_before_any_work_with_a_time_to_come_back() -> None:
+def test_requests_above_the_limit_are_shed_before_any_work_with_a_retry_time() -> None:
     cluster = SmallCluster(options=NodeOptions(in_flight_requests_max=40))
     cluster.delay_ms = {2: 50, 3: 50}
     cluster.sent.clear()
@@ -71,7 +71,7 @@ def test_silent_replicas_do_not_shrink_the_limit_of_the_node_that_waits_for_them
     assert not any(isinstance(reply, Failure) and reply.kind == "overloaded" for reply in replies)
 
 
-def test_requests_that_are_answered_and_wait_for_stragglers_are_no_load() -> None:
+def test_answered_requests_that_wait_for_stragglers_do_not_count_as_load() -> None:
     cluster = SmallCluster(size=5, options=NodeOptions(in_flight_requests_max=4_000))
     write_replicas, _ = cluster.preference_list(b"k")
     node = cluster.nodes[write_replicas[0]]

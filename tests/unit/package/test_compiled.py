@@ -100,7 +100,7 @@ def test_a_build_of_the_sources_is_loaded(package: Package) -> None:
     assert "ImportError" in done.stderr and EXTENSION in done.stderr, "it is no extension, and was loaded as one"
 
 
-def test_who_wants_the_sources_gets_them(package: Package) -> None:
+def test_the_sources_run_on_request(package: Package) -> None:
     package.build()
     done = package.ask(QUORATE_PURE="1")
     assert done.stdout.splitlines() == ["pure Python: QUORATE_PURE=1", str(package.path / "one.py")]

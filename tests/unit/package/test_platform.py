@@ -60,7 +60,7 @@ def test_temporary_files_are_private_and_removed() -> None:
 
 
 @pytest.mark.parametrize("removed", ["POLLRDHUP", "nothing"])
-def test_a_closed_connection_is_told_from_an_open_one(removed: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_closed_connection_is_distinguished_from_an_open_one(removed: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(select, removed, raising=False)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         client = socket.create_connection(listener.getsockname())

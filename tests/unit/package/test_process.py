@@ -25,7 +25,7 @@ print(mallinfo2().hblks - before)
 
 
 def mapped(argument: str) -> int:
-    """How many buffers of 256 KiB the C library has mapped pages for, of one."""
+    """Return how many of the 256 KiB buffers the C library maps fresh pages for."""
     done = subprocess.run([sys.executable, "-c", PROGRAM, argument], capture_output=True, check=True, text=True)
     return int(done.stdout)
 

@@ -48,7 +48,7 @@ def test_small_ranges_share_a_chunk():
     assert ended and len(chunks) == 1 and keys_in(chunks) == wanted
 
 
-def test_a_damaged_record_is_reported_and_is_no_copy():
+def test_a_damaged_record_is_reported_and_does_not_count_as_a_copy():
     cluster, streamer, everything = node_with([b"good", b"bad"])
     damage(cluster, 1, b"bad")
     chunks, _ = consume(cluster, streamer.records([everything]))

@@ -74,7 +74,7 @@ def impure_imports(file: SourceFile) -> list[str]:
 
 
 def order_breaches(file: SourceFile) -> list[str]:
-    """Where `file` calls what is unstable, or walks over a set in its arbitrary order."""
+    """Return the places where `file` makes a nondeterministic call, or iterates over a set in its arbitrary order."""
     tree = file.tree()
     breaches = [
         f"{file.path}:{line}: {name}() is not the same in every run"
@@ -99,7 +99,7 @@ def order_breaches(file: SourceFile) -> list[str]:
 
 
 def _walked(node: ast.AST) -> list[ast.expr]:
-    """What `node` takes the elements of, one after the other, where the order matters."""
+    """Return the expressions that `node` iterates over, where the order matters."""
     if isinstance(node, ast.For):
         return [node.iter]
     if isinstance(node, ast.ListComp | ast.GeneratorExp | ast.DictComp):
@@ -122,7 +122,7 @@ def _is_set(node: ast.expr, known: set[str]) -> bool:
 
 
 def _names_of_sets(tree: ast.Module) -> Iterator[str]:
-    """Names and attributes that the file declares as sets or makes sets of."""
+    """Return the names and attributes that the file declares or creates as sets."""
     for node in ast.walk(tree):
         if isinstance(node, ast.AnnAssign | ast.arg) and node.annotation is not None:
             if ast.unparse(node.annotation).split("[")[0] in ("set", "frozenset", "Set", "AbstractSet"):
@@ -154,7 +154,7 @@ def test_nodes_behave_the_same_in_every_run() -> None:
         ("data", "from random import random"),
     ],
 )
-def test_an_impure_import_is_seen(layer: str, text: str) -> None:
+def test_an_impure_import_is_caught(layer: str, text: str) -> None:
     assert len(impure_imports(SourceFile(f"src/quorate/{layer}/x.py", text))) == 1
 
 
@@ -173,7 +173,7 @@ def test_an_impure_import_is_seen(layer: str, text: str) -> None:
         "open('x')",
     ],
 )
-def test_an_uncertain_order_is_seen(text: str) -> None:
+def test_a_nondeterministic_order_is_caught(text: str) -> None:
     assert len(order_breaches(SourceFile("src/quorate/dynamo/x.py", text))) == 1
 
 
@@ -187,5 +187,5 @@ def test_an_uncertain_order_is_seen(text: str) -> None:
         "a = {1: 2}\nfor x in a: pass",
     ],
 )
-def test_a_certain_order_is_let_through(text: str) -> None:
+def test_a_deterministic_order_is_allowed(text: str) -> None:
     assert order_breaches(SourceFile("src/quorate/dynamo/x.py", text)) == []

@@ -55,7 +55,7 @@ def test_pages_that_the_code_names_exist() -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_lead_somewhere(page: Path) -> None:
+def test_links_have_existing_targets(page: Path) -> None:
     lost = []
     for link in links(page):
         name, _, anchor = link.partition("#")
@@ -67,7 +67,7 @@ def test_links_lead_somewhere(page: Path) -> None:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_commands_and_their_options_exist(page: Path) -> None:
-    """In programs, transcripts and sentences. Arguments may be missing there, or stand for others."""
+    """Covers programs, transcripts and sentences, where arguments may be missing or be placeholders."""
     text = page.read_text(encoding="utf-8").replace("\\\n", " ")
     named = re.findall(r"^ *(?:\$ )?quorate ([^|;<>&#\n]+)", text, re.MULTILINE)
     named += re.findall(r"`quorate ([^`]+)`", CODE.sub("", text))

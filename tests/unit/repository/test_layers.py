@@ -26,7 +26,7 @@ def test_every_import_points_down() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_no_module_or_folder_is_too_large_to_survey() -> None:
+def test_no_module_or_folder_exceeds_the_size_limit() -> None:
     files = source_files("src/quorate")
     for file in files:
         ours = {module_of(name) for _, name in imported_modules(file) if name.startswith(f"{PACKAGE}.")}
@@ -45,6 +45,6 @@ def test_front_ends_leave_changes_to_the_data_layer() -> None:
             assert not (isinstance(node, ast.keyword) and node.arg == "changes"), file.path
 
 
-def test_the_store_does_not_know_the_package_that_tests_it() -> None:
+def test_the_store_does_not_import_its_testing_package() -> None:
     """Neither by an import nor by a name in a string: the command line finds it through its entry points."""
     assert [file.path for file in source_files("src/quorate") if TESTING in file.text] == []

@@ -71,12 +71,12 @@ def test_the_runbook_explains_every_alert() -> None:
     "check", [["check", "rules", str(ALERTS)], ["test", "rules", "alerts_test.yaml"]], ids=" ".join
 )
 @pytest.mark.extended
-def test_prometheus_takes_the_alert_rules(check: list[str]) -> None:
+def test_prometheus_accepts_the_alert_rules(check: list[str]) -> None:
     run_promtool(*check)
 
 
 @pytest.mark.needs("promtool")
-def test_prometheus_takes_the_expressions_of_the_dashboard(tmp_path: Path) -> None:
+def test_prometheus_accepts_the_expressions_of_the_dashboard(tmp_path: Path) -> None:
     expressions = [expression for _, _, panel in grafana.PANELS for expression, _ in panel]
     rules = [
         {"record": f"panel:{number}", "expr": expression.replace("$__rate_interval", "1m")}

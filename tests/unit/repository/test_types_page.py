@@ -77,7 +77,7 @@ class Partitioned:
 @pytest.mark.parametrize("smaller_side_first", [True, False])
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: " ".join(re.findall(r"`(\w+)", row[1] + row[2])))
 @pytest.mark.extended
-def test_the_table_is_right(row: list[str], smaller_side_first: bool) -> None:
+def test_every_row_of_the_table_matches_the_cluster(row: list[str], smaller_side_first: bool) -> None:
     before, one, other, result = row
     partitioned = Partitioned(result.split()[1].rstrip("`"))
     first, second = partitioned.sides if smaller_side_first else reversed(partitioned.sides)
@@ -93,7 +93,7 @@ def test_the_table_is_right(row: list[str], smaller_side_first: bool) -> None:
 @pytest.mark.parametrize(
     ("removal", "left"), [("SREM milk fresh", "hash"), ("DEL milk", "none"), ("SET milk 1", "string")]
 )
-def test_of_two_types_the_earlier_is_hidden(removal: str, left: str) -> None:
+def test_the_earlier_of_two_types_is_hidden(removal: str, left: str) -> None:
     partitioned = Partitioned("milk")
     first, second = partitioned.sides
     partitioned.part()

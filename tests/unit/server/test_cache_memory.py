@@ -25,7 +25,7 @@ GIB = 1024 * MIB
     ],
     ids=["a small container", "a laptop", "a large machine", "told"],
 )
-def test_the_caches_share_what_suits_the_machine_or_what_they_are_told(
+def test_the_caches_share_the_default_or_the_configured_budget(
     wanted: int, memory: int, records: int, blocks: int
 ) -> None:
     assert cache_bytes(wanted, memory) == CacheBytes(records, blocks)
@@ -40,7 +40,7 @@ def test_workers_share_the_default_budget_of_their_host(tmp_path: Path) -> None:
     assert sum(cache_bytes(GIB, 64 * GIB, workers)) == GIB
 
 
-def test_the_memory_is_what_the_control_group_allows_and_never_more_than_the_machine_has(tmp_path: Path) -> None:
+def test_the_memory_is_the_control_groups_limit_and_at_most_the_machines(tmp_path: Path) -> None:
     machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     tight, loose, none = tmp_path / "tight", tmp_path / "loose", tmp_path / "none"
     tight.write_text("1048576\n")

@@ -1,4 +1,4 @@
-"""What a person may configure, and how a mistake is answered."""
+"""The settings that an operator may give, and the errors for mistakes."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_a_choice_may_be_in_capitals(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["join", "peers"])
-def test_other_nodes_may_stand_in_the_file_and_on_the_command_line(tmp_path: Path, name: str) -> None:
+def test_other_nodes_may_be_listed_in_the_file_and_on_the_command_line(tmp_path: Path, name: str) -> None:
     path = write(tmp_path / "n.toml", f'{name} = "10.0.0.1:7601"\n')
     both = ["10.0.0.1:7601", "10.0.0.2:7601"]
     assert getattr(load_configuration(path, {}), name) == both[:1]
@@ -78,7 +78,7 @@ def test_other_nodes_may_stand_in_the_file_and_on_the_command_line(tmp_path: Pat
 
 
 def test_the_secret_may_come_from_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A flag would show it to whoever lists processes."""
+    """A flag would expose the secret to anyone who lists processes."""
     seen: list[NodeConfiguration] = []
     monkeypatch.setattr("quorate.server.process.run_node", lambda settings, *more, **others: seen.append(settings))
     path = write(tmp_path / "n.toml", 'secret = "from the file, long"\n')
@@ -95,7 +95,7 @@ def test_a_missing_file_is_named(tmp_path: Path) -> None:
         load_configuration(tmp_path / "absent.toml", {})
 
 
-def test_addresses() -> None:
+def test_addresses_are_parsed() -> None:
     assert parse_address("127.0.0.1:7401") == ("127.0.0.1", 7401)
     assert parse_address("[::1]:7401") == ("::1", 7401)
     for text in ("", ":1", "host", "host:", "host:x", "host:0", "host:-1", "host:²"):
@@ -116,7 +116,7 @@ def test_others_can_reach_a_listener_only_with_authentication() -> None:
     assert "INSECURE" in (check_exposure(open_listen, "", b"s" * 16, True) or "")
 
 
-def test_a_wildcard_is_not_told_to_others() -> None:
+def test_a_wildcard_address_is_not_advertised() -> None:
     with pytest.raises(StartupError, match="set client_advertise"):
         check_advertised("0.0.0.0:7401", "", "client")
     assert check_advertised("0.0.0.0:7401", "10.0.0.1:7401", "client") == "10.0.0.1:7401"

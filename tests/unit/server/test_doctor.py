@@ -44,7 +44,7 @@ def test_a_disk_that_cannot_be_written_is_a_problem(tmp_path: Path) -> None:
     assert found.state == "problem" and "/proc" in found.text
 
 
-def test_a_file_system_in_memory_is_worth_a_warning() -> None:
+def test_a_file_system_in_memory_gets_a_warning() -> None:
     assert "on tmpfs" in check_disk(Path("/dev/shm/quorate-doctor")).text
 
 
@@ -54,7 +54,7 @@ def test_caches_must_fit_into_the_memory() -> None:
     assert check_memory(24 * MIB, 10**6).state == "warning"
 
 
-def test_a_name_that_means_this_machine_alone_is_a_problem() -> None:
+def test_a_name_that_resolves_only_to_loopback_is_a_problem() -> None:
     assert check_names(LISTEN, LISTEN, [OTHER], resolved("10.0.0.4")).state == "ok"
     found = check_names(LISTEN, LISTEN, [OTHER], resolved("127.0.1.1"))
     assert found.state == "problem" and "n4 is 127.0.1.1 here" in found.text
@@ -137,7 +137,7 @@ def test_certificates_are_checked(tmp_path: Path) -> None:
         assert (found.state, text in found.text) == (state, True), found
 
 
-def test_what_a_start_would_refuse_is_a_problem(tmp_path: Path) -> None:
+def test_settings_that_a_start_would_refuse_are_a_problem(tmp_path: Path) -> None:
     found = finding(NodeConfiguration(data=str(tmp_path)), "node")
     assert found.state == "problem" and "check that its volume is mounted" in found.text
     assert finding(NodeConfiguration(data=str(tmp_path), new_cluster=True), "node").state == "ok"

@@ -37,7 +37,7 @@ class Bench:
         self.told.append((name, durable))
 
 
-def test_one_turn_is_one_batch_and_reads_see_it_at_once() -> None:
+def test_one_loop_turn_is_one_batch_and_reads_see_it_immediately() -> None:
     bench = Bench()
     bench.put("a")
     bench.put("b")
@@ -49,8 +49,8 @@ def test_one_turn_is_one_batch_and_reads_see_it_at_once() -> None:
     assert bench.engine.get(Space.DATA, b"b") == b"vb"
 
 
-def test_the_engine_is_asked_for_a_sync_whether_or_not_one_is_under_way() -> None:
-    """It serves together what it is asked for meanwhile, and need not wait for the loop to ask again."""
+def test_the_engine_is_asked_for_a_sync_whether_or_not_one_is_in_progress() -> None:
+    """The engine combines the syncs that are requested meanwhile, without waiting for the loop to ask again."""
     bench = Bench()
     held: list[Callable[[StorageError | None], None]] = []
     bench.engine.held_syncs = held
@@ -72,7 +72,8 @@ def test_the_engine_is_asked_for_a_sync_whether_or_not_one_is_under_way() -> Non
 
 @pytest.mark.parametrize("error", [None, StorageError("Input/output error")], ids=["it goes on", "it fails"])
 def test_a_disk_that_hangs_is_asked_for_a_bounded_number_of_syncs(error: StorageError | None) -> None:
-    """The engine takes so many and then calls the disk broken, which would fence a node whose disk only paused."""
+    """The engine reports a broken disk after too many pending syncs, which would fence a node whose disk only
+    paused."""
     bench = Bench()
     held: list[Callable[[StorageError | None], None]] = []
     bench.engine.held_syncs = held
@@ -88,7 +89,7 @@ def test_a_disk_that_hangs_is_asked_for_a_bounded_number_of_syncs(error: Storage
     assert bench.queue.unsynced_waiters() == 0
 
 
-def test_a_failed_batch_is_acknowledged_to_nobody_and_nothing_is_after_it() -> None:
+def test_neither_a_failed_batch_nor_any_later_one_is_acknowledged() -> None:
     bench = Bench()
     bench.engine.failure = StorageError("Input/output error")
     bench.put("a")
@@ -103,7 +104,7 @@ def test_a_failed_batch_is_acknowledged_to_nobody_and_nothing_is_after_it() -> N
     assert bench.engine.get(Space.DATA, b"c") is None
 
 
-def test_a_failed_fsync_is_acknowledged_to_nobody() -> None:
+def test_a_failed_fsync_acknowledges_no_write() -> None:
     bench = Bench()
     held: list[Callable[[StorageError | None], None]] = []
     bench.engine.held_syncs = held
@@ -117,7 +118,7 @@ def test_a_failed_fsync_is_acknowledged_to_nobody() -> None:
     assert bench.failures
 
 
-def test_after_a_failure_nobody_is_told_that_anything_is_durable_not_even_of_what_is_there_already() -> None:
+def test_after_a_failure_no_write_is_reported_as_durable_even_an_earlier_one() -> None:
     """A write of what the store holds already waits for the others of its turn and queues nothing; then
     the disk fails at something else."""
     bench = Bench()

@@ -24,7 +24,7 @@ bodies = st.binary(min_size=1, max_size=400)
 
 @examples(30)
 @given(keys, markers, bodies)
-def test_what_is_packed_comes_back(key: bytes, marker: int, body: bytes) -> None:
+def test_a_packed_record_unpacks_unchanged(key: bytes, marker: int, body: bytes) -> None:
     assert unpack(key, pack(digest_of(key, body), marker, body)) == (digest_of(key, body), marker, body)
 
 

@@ -27,7 +27,7 @@ steps = st.lists(
 
 @examples(30)
 @given(steps)
-def test_it_answers_like_a_dictionary_that_forgets_and_stays_within_its_bound(
+def test_the_cache_acts_like_a_lossy_dictionary_and_stays_within_its_limit(
     steps: list[tuple[str, bytes, int]],
 ) -> None:
     cache = RecordCache(BYTES_MAX)
@@ -55,8 +55,8 @@ def test_it_answers_like_a_dictionary_that_forgets_and_stays_within_its_bound(
         assert not cache._old.keys() & cache._young.keys()
 
 
-def test_no_put_gives_back_more_than_it_needs() -> None:
-    """Giving back a whole generation at once let all requests wait for tens of milliseconds."""
+def test_no_put_evicts_more_than_it_needs() -> None:
+    """Evicting a whole generation at once would stall all requests for tens of milliseconds."""
     cache = RecordCache(1_000_000)
     most = held = 0
     for number in range(10_000):
@@ -73,7 +73,7 @@ def test_the_garbage_collector_need_not_look_at_entries() -> None:
     assert [gc.is_tracked(entry) for entry in cache._young.values()] == [False]
 
 
-def test_what_is_used_survives_what_is_not() -> None:
+def test_recently_used_entries_outlive_unused_ones() -> None:
     cache = RecordCache(20_000)
     cache.put(b"hot", (1, 0, bytes(100)))
     for number in range(500):

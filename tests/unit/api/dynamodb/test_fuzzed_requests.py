@@ -14,7 +14,7 @@ from tests.unit.table_cluster import TABLE, TableCluster, index, item
 
 
 @pytest.mark.extended
-def test_expressions(shared: TableCluster, rounds: int = 600) -> None:
+def test_fuzzed_expressions_get_a_reply_or_a_400(shared: TableCluster, rounds: int = 600) -> None:
     chance, statuses = random.Random(rounds), []
     for _ in range(rounds):
         if not statuses or statuses[-1] == 200:
@@ -43,7 +43,7 @@ WORDS = [word for text in STATEMENTS for word in re.findall(r"\w+|'\w+'|<<|>>|\S
 
 @pytest.mark.parametrize("rounds", [400, pytest.param(20_000, marks=pytest.mark.slow)])
 @pytest.mark.extended
-def test_statements(rounds: int) -> None:
+def test_fuzzed_statements_get_a_reply_or_a_400(rounds: int) -> None:
     """Valid statements, with a few words replaced, removed or repeated."""
     cluster, chance, statuses = TableCluster(1), random.Random(rounds), set()
     cluster.create({"pk": "S", "g": "S"}, GlobalSecondaryIndexes=[index("by_g", "g")])
@@ -67,7 +67,7 @@ def test_statements(rounds: int) -> None:
     assert statuses == {200, 400}
 
 
-def test_parameters(rounds: int = 1_500) -> None:
+def test_fuzzed_parameters_get_a_reply_or_a_400(rounds: int = 1_500) -> None:
     cluster, chance, statuses = TableCluster(1), random.Random(rounds), set()
     cluster.create({"pk": "S", "g": "S"}, GlobalSecondaryIndexes=[index("by_g", "g")])
     targets = [target for target in OPERATIONS if not target.endswith("DeleteTable")]

@@ -176,7 +176,7 @@ def nested(depth: int) -> Any:
     return 1 if depth == 1 else [nested(depth - 1)]
 
 
-def test_the_limits_themselves_are_allowed(shared: TableCluster) -> None:
+def test_values_exactly_at_the_limits_are_allowed(shared: TableCluster) -> None:
     shared.ask("PutItem", Item=item(pk="k" * 2048, v=nested(32)))
     shared.ask("PutItem", Item=item(pk="k", v="x" * (400 * 1024 - 4)))
     with pytest.raises(Refused, match="size to update"):

@@ -35,7 +35,7 @@ NUMBERS = value(list(range(MANY)))
     ],
     ids=range(6),
 )
-def test_a_check_in_steps_equals_the_plain_one(given):
+def test_validating_in_steps_equals_validating_at_once(given):
     def outcome(check):
         try:
             checked = check(json.loads(json.dumps(given)))

@@ -231,7 +231,7 @@ def test_a_retry_that_fails_its_own_condition_gives_the_stream_its_first_attempt
     assert recorded_keys(filled, arn) == ["0"]
 
 
-def test_a_retry_is_refused_if_a_record_of_release_0_2_may_be_its_own(
+def test_a_retry_is_refused_if_a_record_of_an_earlier_release_may_be_its_own(
     filled: TableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     arn = filled.ask("UpdateTable", 2, **stream("KEYS_ONLY"))["TableDescription"]["LatestStreamArn"]

@@ -102,7 +102,7 @@ NO_NUMBER = "The parameter cannot be converted to a numeric value"
         ),
     ],
 )
-def test_programs_that_match_on_messages_get_those_of_dynamodb(
+def test_errors_have_the_messages_of_dynamodb_that_programs_match(
     indexed: TableCluster, operation: str, sent: Any, message: str
 ) -> None:
     with pytest.raises(Refused, match=f"^ValidationException: {message}$"):

@@ -51,7 +51,7 @@ def test_a_batch_that_waits_while_its_table_is_deleted_leaves_nothing_in_the_nex
 
 
 @pytest.mark.extended
-def test_writes_that_race_the_deletion_of_a_table_are_not_in_the_next(cluster: TableCluster) -> None:
+def test_writes_that_race_the_deletion_of_a_table_do_not_reach_its_successor(cluster: TableCluster) -> None:
     cluster.create()
     for _ in ("the bucket's first generation", "a later one"):
         replies = [cluster.send("DeleteTable", {"TableName": TABLE})]

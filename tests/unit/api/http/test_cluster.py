@@ -40,7 +40,7 @@ def test_buckets_are_shown_and_changed() -> None:
     run(story)
 
 
-def test_the_defaults_are_shown_and_changed_and_what_is_under_way_is_told() -> None:
+def test_the_defaults_are_shown_and_changed_and_a_pending_change_is_reported() -> None:
     async def story(http: Session) -> None:
         before = (await http.get("/v1/defaults")).json()
         assert before["properties"]["n"] == 3
@@ -128,7 +128,7 @@ def test_the_state_of_the_cluster_is_shown() -> None:
     run(story)
 
 
-def test_a_holder_that_does_not_answer_is_null_and_not_nothing() -> None:
+def test_a_replica_that_does_not_answer_is_shown_as_null_not_as_empty() -> None:
     kept = {"bytes": 7, "bytes_max": 99, "homes": {"n3": {"hints": 2, "bytes": 7}}}
     status = {
         "members": [
@@ -180,7 +180,7 @@ def test_a_region_is_planned_as_a_whole(kind: Any) -> None:
     run(story)
 
 
-def test_what_the_cluster_cannot_do_is_409_and_what_nobody_can_read_is_400() -> None:
+def test_an_impossible_change_gets_409_and_a_malformed_one_400() -> None:
     async def story(http: Session) -> None:
         assert (await http.post("/v1/cluster/join", {"node": "nobody"})).status == 409
         both = {"node": "n4", "region": "us"}
@@ -260,7 +260,7 @@ def test_a_repair_is_planned_and_then_committed(fields: dict[str, str], bucket: 
     run(story)
 
 
-def test_nothing_is_changed_by_get() -> None:
+def test_get_requests_change_nothing() -> None:
     async def story(http: Session) -> None:
         for action in ("join", "leave", "replace", "weight", "relocate", "abort", "force"):
             reply = await http.get(f"/v1/cluster/{action}")

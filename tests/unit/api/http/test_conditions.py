@@ -26,7 +26,7 @@ def test_conditions_need_a_bucket_without_conflicts() -> None:
     run(story)
 
 
-def test_writes_with_a_condition() -> None:
+def test_conditional_writes_apply_only_if_the_condition_holds() -> None:
     async def story(http: Session) -> None:
         http.store.set_bucket(b"carts", {"conflicts": "none"}, lambda _: None)
         first = await http.put(If_None_Match="*")
@@ -65,7 +65,7 @@ def test_writes_with_a_condition() -> None:
         {"Content-Range": "bytes 2-5/10"},
     ],
 )
-def test_conditions_that_make_no_sense_are_refused(headers: dict[str, str]) -> None:
+def test_invalid_conditions_are_refused(headers: dict[str, str]) -> None:
     async def story(http: Session) -> None:
         http.store.set_bucket(b"carts", {"conflicts": "none"}, lambda _: None)
         assert (await http.ask("PUT", KEY, b"milk", headers)).status == 400

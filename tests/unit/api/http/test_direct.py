@@ -141,7 +141,7 @@ def test_a_page_of_this_node_logs_in_instead_of_signing(monkeypatch: pytest.Monk
     run(story, password="sesame")
 
 
-def test_a_foreign_page_and_a_body_that_stops_end_the_connection(held: list[Any]) -> None:
+def test_a_foreign_origin_or_a_stalled_body_closes_the_connection(held: list[Any]) -> None:
     async def story(http: Session) -> None:
         slow, _ = await http.raw(request()[:-1])
         foreign, _ = await http.raw(request(host="example.org", more="Origin: http://example.org\r\n"))

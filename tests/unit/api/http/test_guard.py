@@ -1,4 +1,4 @@
-"""Whom the HTTP port answers: foreign names, foreign pages, and who has no password."""
+"""The HTTP port refuses unknown host names, foreign origins, and clients without the password."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def refusal(guard: Guard, host: str | None) -> int:
         *("node1.example:7501", "node1.example", "Node1.Example:80", "proxy.example"),
     ],
 )
-def test_a_node_is_known_by_its_names(host: str) -> None:
+def test_a_node_answers_to_its_own_host_names(host: str) -> None:
     guard = Guard(ADDRESSES, ["proxy.example"], protected=False)
     assert [refusal(guard, host), refusal(guard, host)] == [200, 200]
 
@@ -48,12 +48,12 @@ def test_a_node_is_known_by_its_names(host: str) -> None:
         (None, 400),
     ],
 )
-def test_other_names_are_not_answered(host: str | None, status: int) -> None:
+def test_other_host_names_are_refused(host: str | None, status: int) -> None:
     guard = Guard(ADDRESSES, [], protected=False)
     assert [refusal(guard, host), refusal(guard, host)] == [status, status]
 
 
-def test_who_listens_everywhere_answers_by_every_address_but_not_by_every_name() -> None:
+def test_a_node_on_all_interfaces_answers_to_every_address_but_not_to_every_name() -> None:
     guard = Guard(["0.0.0.0:7501"], [], protected=True)
     assert refusal(guard, "192.0.2.1:7501") == 200
     assert refusal(guard, "evil.example") == 421
@@ -70,7 +70,7 @@ def test_a_foreign_host_reads_nothing_and_changes_nothing() -> None:
     run(story)
 
 
-def test_who_has_the_password_may_use_any_name() -> None:
+def test_a_client_with_the_password_may_use_any_host_name() -> None:
     """Prometheus got 421 until http_hosts was set. A page with a rebound name cannot have the password, and its reader
     must not be asked for it."""
 
@@ -99,7 +99,7 @@ def test_foreign_pages_change_nothing(origin: str) -> None:
     run(story)
 
 
-def test_our_own_pages_may_change_things() -> None:
+def test_requests_from_our_own_origin_may_make_changes() -> None:
     async def story(http: Session) -> None:
         assert (await http.put(Origin=f"http://127.0.0.1:{http.port}")).status == 204
 
@@ -139,7 +139,7 @@ def basic(user: str, password: str) -> str:
         (None, 401),
     ],
 )
-def test_a_password_is_needed_for_all_but_health(authorization: str | None, status: int) -> None:
+def test_everything_but_health_checks_needs_a_password(authorization: str | None, status: int) -> None:
     async def story(http: Session) -> None:
         headers = {} if authorization is None else {"Authorization": authorization}
         reply = await http.ask("GET", KEY, headers=headers)

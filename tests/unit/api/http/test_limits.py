@@ -1,4 +1,4 @@
-"""What one HTTP client, or all of them, may take: heads, bodies, time, connections, memory."""
+"""The limits on one HTTP client and on all together: headers, bodies, time, connections and memory."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ IDLE_S = limits.CLIENT_IDLE_TIMEOUT_MS / 1000
 
 
 async def closed(reader: asyncio.StreamReader) -> bytes:
-    """What still came before the connection ended."""
+    """Return the bytes that arrived before the connection closed."""
     try:
         return await reader.read()
     except ConnectionResetError:
@@ -27,7 +27,7 @@ async def closed(reader: asyncio.StreamReader) -> bytes:
 
 @pytest.mark.parametrize("step", [1 << 20, 1000])
 @pytest.mark.parametrize("field", [b"a: b\r\n", b"a: %b\r\n" % (b"b" * 5000)])
-def test_a_head_is_bounded_before_it_is_whole(step: int, field: bytes) -> None:
+def test_headers_are_limited_before_they_are_complete(step: int, field: bytes) -> None:
     async def story(http: Session) -> None:
         head = HEAD + field * (2 * limits.HTTP_HEAD_BYTES_MAX // len(field))
         reader, writer = await http.raw(b"")
@@ -45,7 +45,7 @@ def test_a_head_is_bounded_before_it_is_whole(step: int, field: bytes) -> None:
         HEAD + b"Quorate-Context: " + b"x" * (limits.HTTP_FIELD_BYTES_MAX + 1) + b"\r\n\r\n",
     ],
 )
-def test_a_line_is_bounded(head: bytes) -> None:
+def test_the_length_of_a_line_is_limited(head: bytes) -> None:
     async def story(http: Session) -> None:
         reader, _ = await http.raw(head)
         answer = await closed(reader)
@@ -67,7 +67,7 @@ def test_the_longest_context_fits() -> None:
     run(story)
 
 
-def test_a_body_right_behind_a_head_does_not_count_as_head() -> None:
+def test_a_body_right_after_the_headers_does_not_count_as_headers() -> None:
     async def story(http: Session) -> None:
         body = b"x" * (4 * limits.HTTP_HEAD_BYTES_MAX)
         message = PUT % (KEY.encode(), len(body)) + body
@@ -85,7 +85,7 @@ def test_a_body_right_behind_a_head_does_not_count_as_head() -> None:
 @pytest.mark.parametrize(
     "garbage", [b"\x16\x03\x01\x02\x00\x01", b"*1\r\n$4\r\nPING\r\n", b"GET\r\n\r\n", b"\x00" * 99]
 )
-def test_what_is_no_http_is_told_so(garbage: bytes) -> None:
+def test_a_request_that_is_not_http_gets_an_error(garbage: bytes) -> None:
     async def story(http: Session) -> None:
         reader, _ = await http.raw(garbage)
         answer = await closed(reader)
@@ -95,7 +95,7 @@ def test_what_is_no_http_is_told_so(garbage: bytes) -> None:
     run(story)
 
 
-def test_a_head_that_stops_half_way_is_given_up() -> None:
+def test_stalled_headers_time_out() -> None:
     async def story(http: Session) -> None:
         reader, _ = await http.raw(HEAD)
         await http.until(lambda: any(client.head_bytes for client in http.server.clients))
@@ -107,7 +107,7 @@ def test_a_head_that_stops_half_way_is_given_up() -> None:
     run(story)
 
 
-def test_a_body_that_stops_half_way_is_given_up_and_one_that_goes_on_is_not() -> None:
+def test_a_stalled_body_times_out_and_a_slow_one_does_not() -> None:
     async def story(http: Session) -> None:
         reader, writer = await http.raw(PUT % (KEY.encode(), VALUE_BYTES_MAX))
         for count in range(1, 4):
@@ -125,7 +125,7 @@ def test_a_body_that_stops_half_way_is_given_up_and_one_that_goes_on_is_not() ->
     run(story)
 
 
-def test_an_answer_that_is_not_read_is_given_up() -> None:
+def test_a_response_that_is_not_read_times_out() -> None:
     async def story(http: Session) -> None:
         await http.put(body=b"x" * VALUE_BYTES_MAX)
         await http.client.close()
@@ -162,7 +162,7 @@ def test_an_idle_connection_is_closed_and_a_busy_one_is_not() -> None:
     run(story)
 
 
-def test_who_does_not_authenticate_has_little_time() -> None:
+def test_an_unauthenticated_client_has_a_short_time_limit() -> None:
     async def story(http: Session) -> None:
         silent, _ = await http.raw(b"")
         known, _ = await http.raw(HEAD + b"Authorization: Bearer sesame\r\n\r\n")
@@ -175,7 +175,7 @@ def test_who_does_not_authenticate_has_little_time() -> None:
     run(story, password="sesame")
 
 
-def test_connections_are_bounded_and_the_excess_is_told_so() -> None:
+def test_connections_above_the_limit_get_an_error() -> None:
     async def story(http: Session) -> None:
         first, writer = await http.raw(HEAD + b"\r\n")
         await first.readuntil(b"}")
@@ -189,7 +189,7 @@ def test_connections_are_bounded_and_the_excess_is_told_so() -> None:
     run(story, connections_max=1)
 
 
-def test_bodies_share_a_bound() -> None:
+def test_all_bodies_share_one_memory_limit() -> None:
     async def story(http: Session) -> None:
         slow, writer = await http.raw(PUT % (KEY.encode(), 60_000) + b"x" * 59_999)
         await http.until(lambda: http.server.held_bytes == 59_999)
@@ -206,7 +206,7 @@ def test_bodies_share_a_bound() -> None:
     run(story, memory=ClientMemory(FakeClock(), 100_000))
 
 
-def test_requests_that_are_sent_at_once_are_answered_one_after_the_other() -> None:
+def test_pipelined_requests_are_answered_in_order() -> None:
     async def story(http: Session) -> None:
         http.store.mode = "held"
         asked, _ = await http.raw(PUT % (KEY.encode(), 4) + b"milk" + HEAD + b"\r\n")
@@ -222,7 +222,7 @@ def test_requests_that_are_sent_at_once_are_answered_one_after_the_other() -> No
     run(story)
 
 
-def test_stopping_lets_begun_requests_end_and_takes_no_more() -> None:
+def test_stopping_finishes_running_requests_and_accepts_no_more() -> None:
     async def story(http: Session) -> None:
         idle, _ = await http.raw(HEAD + b"\r\n")
         await idle.readuntil(b"}")
@@ -249,7 +249,7 @@ def test_stopping_lets_begun_requests_end_and_takes_no_more() -> None:
     run(story)
 
 
-def test_a_client_that_goes_leaves_nothing_behind(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_client_that_disconnects_leaves_no_state_behind(caplog: pytest.LogCaptureFixture) -> None:
     async def story(http: Session) -> None:
         http.store.mode = "held"
         _, writer = await http.raw(PUT % (KEY.encode(), 4) + b"milk")

@@ -38,7 +38,7 @@ def references(node: Any) -> list[str]:
     return [found for value in node for found in references(value)] if isinstance(node, list) else []
 
 
-def test_every_route_is_documented_and_every_reference_leads_somewhere() -> None:
+def test_every_route_is_documented_and_every_reference_resolves() -> None:
     document = openapi()
     assert document["openapi"].startswith("3.1")
     documented = {(method.upper(), path) for path, item in document["paths"].items() for method in item}
@@ -51,7 +51,7 @@ def test_every_route_is_documented_and_every_reference_leads_somewhere() -> None
     assert len(references(document)) > 50
 
 
-def test_every_answer_says_what_it_is() -> None:
+def test_every_response_has_a_description() -> None:
     for path, item in openapi()["paths"].items():
         for method, operation in item.items():
             for status, answer in operation["responses"].items():

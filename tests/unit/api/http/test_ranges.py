@@ -15,7 +15,7 @@ async def stock(http: Session) -> None:
     await http.put("/v1/buckets/events/keys/%7Bbob%7D03")
 
 
-def test_keys_from_and_to_in_both_directions() -> None:
+def test_ranges_honour_their_bounds_in_both_directions() -> None:
     async def story(http: Session) -> None:
         await stock(http)
         page = (await http.get(f"{RANGE}&from=03&to=05")).json()

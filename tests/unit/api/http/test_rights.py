@@ -24,7 +24,7 @@ def test_every_change_needs_a_right() -> None:
 @pytest.mark.sample(15)
 @pytest.mark.parametrize("route", [route for route in ROUTES if not route.open], ids=lambda route: route.name)
 def test_each_call_asks_for_its_right(route: object) -> None:
-    """An application calls everything there is, for a bucket of another one."""
+    """An application makes every call on another application's bucket."""
     method, need, path = route.method, route.need, route.path  # type: ignore[attr-defined]
     for parameter, value in (("bucket", "payroll"), ("key", "boss"), ("node", "n1"), ("action", "kill"), ("file", "x")):
         path = path.replace("{" + parameter + "}", value)
@@ -49,7 +49,7 @@ def test_each_call_asks_for_its_right(route: object) -> None:
     run(story, password="sesame")
 
 
-def test_a_user_has_its_buckets() -> None:
+def test_a_user_reaches_only_its_buckets() -> None:
     async def story(http: Session) -> None:
         http.server.logins.renew({"shop": SHOP})
         for authorization in (basic("shop"), f"Bearer shop:{PASSWORD}"):
@@ -67,7 +67,7 @@ def test_a_user_has_its_buckets() -> None:
 
 
 @pytest.mark.parametrize("users", [{}, {"shop": user(read=("carts",)), "eve": user(read=("carts",))}])
-def test_rights_that_end_while_a_body_arrives(users: dict[str, User]) -> None:
+def test_rights_that_are_revoked_while_a_body_arrives_are_enforced(users: dict[str, User]) -> None:
     """A slow body may take as long as it likes."""
 
     async def story(http: Session) -> None:
@@ -109,7 +109,7 @@ def test_each_login_on_a_kept_connection_is_logged(caplog: pytest.LogCaptureFixt
     ]
 
 
-def test_guessing_is_answered_later() -> None:
+def test_password_guesses_are_answered_with_a_delay() -> None:
     async def story(http: Session) -> None:
         for number in range(FREE_FAILURES):
             assert (await http.get(Authorization=f"Bearer {number}")).status == 401

@@ -43,7 +43,7 @@ def test_a_value_without_a_type_is_bytes() -> None:
     run(story)
 
 
-def test_browsers_do_not_run_what_a_value_says() -> None:
+def test_browsers_do_not_run_scripts_in_values() -> None:
     async def story(http: Session) -> None:
         await http.put(body=b"<script>alert(1)</script>", Content_Type="text/html")
         headers = (await http.get()).headers
@@ -124,7 +124,7 @@ def test_no_value_breaks_the_multipart(values: list[bytes], hostile: bool) -> No
     assert [part.partition(b"\r\n\r\n")[2].removesuffix(b"\r\n") for part in parts[1:-1]] == values
 
 
-def test_what_is_absent_is_told_from_what_was_deleted() -> None:
+def test_an_absent_key_is_distinguished_from_a_deleted_one() -> None:
     async def story(http: Session) -> None:
         never = await http.get()
         assert never.status == 404
@@ -143,7 +143,7 @@ def test_what_is_absent_is_told_from_what_was_deleted() -> None:
     run(story)
 
 
-def test_a_delete_with_a_context_spares_what_that_has_not_seen() -> None:
+def test_a_delete_with_a_context_keeps_values_that_the_context_has_not_seen() -> None:
     async def story(http: Session) -> None:
         seen = await http.put(body=b"seen")
         await http.put(body=b"unseen", Quorate_Context="")
@@ -164,7 +164,7 @@ def test_a_put_can_answer_with_the_value() -> None:
     run(story)
 
 
-def test_a_put_that_cannot_be_read_back_is_done_nevertheless() -> None:
+def test_a_put_succeeds_even_if_it_cannot_be_read_back() -> None:
     async def story(http: Session) -> None:
         http.store.mode = "held"
         task = asyncio.ensure_future(http.put(KEY + "?return=value"))
@@ -247,8 +247,8 @@ def test_the_longest_key_and_the_longest_escape_of_it_fit() -> None:
     run(story)
 
 
-def test_the_empty_key_is_one_like_others() -> None:
-    """Redis clients can write it, so whoever lists it must be able to read it."""
+def test_the_empty_key_works_like_any_other() -> None:
+    """Redis clients can write the empty key, so a client that lists it must be able to read it."""
 
     async def story(http: Session) -> None:
         assert (await http.get("/v1/buckets/carts/keys/")).status == 404
@@ -305,7 +305,7 @@ def test_bad_headers_of_a_put_are_refused(headers: dict[str, str], status: int) 
     run(story)
 
 
-def test_a_reader_who_has_it_already_gets_304() -> None:
+def test_a_reader_with_the_current_etag_gets_304() -> None:
     async def story(http: Session) -> None:
         await http.put()
         got = await http.get()
@@ -324,7 +324,7 @@ def test_a_reader_who_has_it_already_gets_304() -> None:
     run(story)
 
 
-def test_a_value_keeps_the_tag_that_version_0_6_gave_it() -> None:
+def test_a_value_keeps_the_etag_that_an_earlier_version_gave_it() -> None:
     context = Context({1: 1, 2: 1}, 10, shown=(2,))
     assert _tag(context, [Sibling(2, 1, 10, b"milk")], False) == "90b3ab04f0729ab2"
 
@@ -355,7 +355,7 @@ def test_head_is_get_without_the_body(size: int) -> None:
     run(story)
 
 
-def test_large_values_go_in_and_out_in_pieces() -> None:
+def test_large_values_are_streamed_in_both_directions() -> None:
     value = bytes(range(256)) * (VALUE_BYTES_MAX // 256)
 
     async def pieces() -> Any:
@@ -392,7 +392,7 @@ def test_too_large_values_are_refused_whether_announced_or_not() -> None:
     run(story)
 
 
-def test_who_asks_first_is_refused_before_the_body_is_sent() -> None:
+def test_a_client_that_expects_100_continue_is_refused_before_it_sends_the_body() -> None:
     head = b"PUT %b HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: %d\r\n\r\n"
 
     async def story(http: Session) -> None:
@@ -418,7 +418,7 @@ def test_who_asks_first_is_refused_before_the_body_is_sent() -> None:
         (Failure("unknown", "no quorum in time", ["n3"]), 504, "unknown", None),
     ],
 )
-def test_failures_tell_not_done_from_unknown(
+def test_failures_distinguish_not_done_from_unknown(
     failure: Failure, status: int, outcome: str | None, retry_after: str | None
 ) -> None:
     async def story(http: Session) -> None:
@@ -434,7 +434,7 @@ def test_failures_tell_not_done_from_unknown(
     run(story)
 
 
-def test_a_bug_is_told_as_one_and_the_next_request_is_answered(caplog: pytest.LogCaptureFixture) -> None:
+def test_an_internal_error_is_reported_and_the_next_request_is_answered(caplog: pytest.LogCaptureFixture) -> None:
     async def story(http: Session) -> None:
         def broken(*_: Any) -> None:
             raise ZeroDivisionError
@@ -452,7 +452,7 @@ def test_a_bug_is_told_as_one_and_the_next_request_is_answered(caplog: pytest.Lo
 @pytest.mark.parametrize(
     ("given", "kept"), [("trace-7:a.b@c+d_e", True), ("x" * 64, True), ("x" * 65, False), ("a b", False), ("", False)]
 )
-def test_a_request_keeps_the_id_that_it_brings_if_that_is_one(given: str, kept: bool) -> None:
+def test_a_request_keeps_its_own_id_if_that_is_valid(given: str, kept: bool) -> None:
     async def story(http: Session) -> None:
         reply = await http.get(X_Request_Id=given)
         assert (reply.headers["Quorate-Request-Id"] == given) == kept
@@ -461,7 +461,7 @@ def test_a_request_keeps_the_id_that_it_brings_if_that_is_one(given: str, kept: 
     run(story)
 
 
-def test_failures_are_logged_with_their_ids_but_not_without_end(caplog: pytest.LogCaptureFixture) -> None:
+def test_failures_are_logged_with_their_ids_at_a_limited_rate(caplog: pytest.LogCaptureFixture) -> None:
     async def story(http: Session) -> None:
         http.store.fail_next = [Failure("unavailable", "too few", ["n2"])] * (FAILURES_LOGGED_MAX + 6)
         ids = [(await http.get()).headers["Quorate-Request-Id"] for _ in range(FAILURES_LOGGED_MAX + 5)]

@@ -105,7 +105,7 @@ def test_keys_with_lifetimes_are_counted() -> None:
 
 
 @pytest.mark.extended
-def test_any_node_finds_the_hot_and_large_keys_of_all() -> None:
+def test_any_node_reports_the_hot_and_large_keys_of_the_cluster() -> None:
     cluster = SmallCluster(4)
     reports: dict[int, Any] = {
         number: ActivityReports(node.coordinator, CommandLog(), lambda _: NodeHistory([], [], None))

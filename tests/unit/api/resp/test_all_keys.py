@@ -78,7 +78,7 @@ def test_many_keys_come_in_pages() -> None:
 
 
 @pytest.mark.sources
-def test_names_that_fit_into_no_reply_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_names_that_do_not_fit_in_a_reply_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.data.listing.COMMAND_BYTES_MAX", 20)
     session = session_with_names()
     assert session.call("KEYS", "carts:x") == [b"carts:x"]
@@ -100,7 +100,7 @@ def test_a_flush_ends_when_its_client_has_gone(caplog: pytest.LogCaptureFixture)
     assert f"{LIST_PAGE_KEYS_MAX} keys deleted, then: the client closed the connection" in caplog.text
 
 
-def test_a_flush_that_fails_says_what_is_done(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_failed_flush_reports_how_much_was_done(caplog: pytest.LogCaptureFixture) -> None:
     session = session_with_names()
     session.store.mode = "held"
     session.transport.written.clear()

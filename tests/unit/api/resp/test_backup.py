@@ -38,7 +38,7 @@ class FakeBackups:
         reply(Admin({"state": "done"}))
 
 
-def test_each_command_arrives() -> None:
+def test_each_command_reaches_the_store() -> None:
     session = Session()
     backups = session.server.backups = FakeBackups()
     for arguments in (
@@ -81,7 +81,7 @@ def test_each_command_arrives() -> None:
         (["KV.RESTORE", "RECORDS", *["a:b", "body"] * (RESTORE_BATCH_RECORDS_MAX + 1)], "arguments"),
     ],
 )
-def test_wrong_input_is_named_and_goes_nowhere(arguments: list[str], message: str) -> None:
+def test_wrong_input_is_named_and_does_not_reach_the_store(arguments: list[str], message: str) -> None:
     session = Session()
     backups = session.server.backups = FakeBackups()
     assert message in session.error(*arguments)

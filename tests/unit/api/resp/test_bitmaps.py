@@ -32,7 +32,7 @@ def test_an_always_writable_bucket_refuses_what_could_lose_a_bit() -> None:
     assert client.together(("BITOP", "NOT", "other", "bits"), ("BITPOS", "other", 0)) == [1, 4]
 
 
-def test_the_largest_bitmap() -> None:
+def test_the_largest_bitmap_can_be_written() -> None:
     clients = Clients()
     client, bits = clients.client(), 8 * clients.servers[1].value_bytes_max
     assert client.call("SETBIT", "bits", bits, 1).startswith("ERR bit offset is not an integer or out of range")

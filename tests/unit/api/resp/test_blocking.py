@@ -70,7 +70,7 @@ def on_first_write(
 
 @pytest.mark.parametrize("pop", POPS)
 @pytest.mark.parametrize("ending", ENDINGS)
-def test_a_pop_that_has_ended_takes_nothing(pop: str, ending: str) -> None:
+def test_a_finished_blocking_pop_removes_nothing(pop: str, ending: str) -> None:
     clients = Clients()
     worker, producer = worker_of(clients), clients.client()
     assert worker.together(POPS[pop], ("PING",)) == []
@@ -269,7 +269,7 @@ def test_elements_that_are_put_back_together_keep_their_order(
     assert content(producer, pop) == before
 
 
-def test_a_node_that_stops_delivers_what_it_has_taken_and_takes_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stopping_node_delivers_popped_elements_and_pops_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
     clients = Clients(3)
     first, second, producer = clients.client(), clients.client(), clients.client(2)
     producer.call("RPUSH", KEY, "a", "b")
@@ -319,7 +319,7 @@ def test_a_client_that_sends_too_much_behind_a_waiting_pop_is_disconnected() -> 
     assert producer.call("LLEN", KEY) == 1
 
 
-def test_an_element_is_not_taken_while_its_reply_could_not_leave() -> None:
+def test_an_element_is_not_popped_while_its_reply_cannot_be_sent() -> None:
     clients = Clients()
     worker, producer = clients.client(), clients.client()
     producer.call("RPUSH", KEY, "a")

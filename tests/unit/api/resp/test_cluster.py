@@ -30,7 +30,7 @@ def coordinators(session: Session) -> list[int]:
 
 
 def expected(session: Session) -> list[int]:
-    """The brute-force twin: for each slot the first reachable member of its preference list."""
+    """The reference model: for each slot, the first reachable member of its preference list."""
     ring = session.store.ring()
     lists = PreferenceLists(ring)
     found = []
@@ -74,14 +74,14 @@ def test_with_several_regions_a_node_shows_its_own() -> None:
     assert {found.coordinator.number for found in session.server.topology.view().ranges} == {5}
 
 
-def test_neighbours_with_one_coordinator_are_one_range() -> None:
+def test_adjacent_slots_with_one_coordinator_form_one_range() -> None:
     session = Session()
     assert len(session.call("CLUSTER", "SLOTS")) == 3
     session.store.data.down |= {2, 3}
     assert [entry[:2] for entry in session.call("CLUSTER", "SLOTS")] == [[0, SLOTS - 1]]
 
 
-def test_the_view_is_made_again_only_when_something_changed() -> None:
+def test_the_view_is_rebuilt_only_after_a_change() -> None:
     session = Session()
     topology = session.server.topology
     view = topology.view()
@@ -96,7 +96,7 @@ def test_the_view_is_made_again_only_when_something_changed() -> None:
     assert coordinators(session) == expected(session)
 
 
-def test_with_nobody_reachable_there_is_still_an_answer() -> None:
+def test_the_slot_map_is_returned_even_if_no_node_is_reachable() -> None:
     session = Session()
     session.store.data.down |= {1, 2, 3}
     assert session.call("CLUSTER", "SLOTS")[0][2][1] == 7401
@@ -128,7 +128,7 @@ def test_nodes_shards_slots_and_my_id_agree() -> None:
     assert session.call("CLUSTER", "MYID") == lines[0][0]
 
 
-def test_cluster_info_and_key_slots() -> None:
+def test_cluster_info_and_keyslot_reply_as_in_redis() -> None:
     session = Session()
     assert b"cluster_state:ok\r\n" in session.call("CLUSTER", "INFO")
     for name in ("foo", "carts:{alice}:1", "{}x", "a{b"):
@@ -136,7 +136,7 @@ def test_cluster_info_and_key_slots() -> None:
     assert session.call("CLUSTER", "KEYSLOT", "foo") == 12182
 
 
-def test_managing_the_cluster_by_redis_is_refused() -> None:
+def test_cluster_management_commands_are_refused() -> None:
     session = Session()
     for arguments in (["MEET", "127.0.0.1", "1"], ["FAILOVER"], ["RESET"], ["NOSUCH"]):
         assert "Use the quorate command to manage nodes" in session.error("CLUSTER", *arguments)
@@ -148,7 +148,7 @@ def table_of(session: Session) -> dict[bytes, list[Any]]:
     return {entry[0]: entry for entry in session.call("COMMAND")}
 
 
-def test_command_tells_the_positions_of_keys() -> None:
+def test_command_reports_the_positions_of_keys() -> None:
     table = table_of(Session())
     positions = {name.decode(): tuple(entry[3:6]) for name, entry in table.items()}
     assert positions["kv.put"] == positions["get"] == positions["expire"] == (1, 1, 1)
@@ -160,7 +160,7 @@ def test_command_tells_the_positions_of_keys() -> None:
     assert b"http" not in table
 
 
-def test_subcommands_of_command() -> None:
+def test_command_supports_its_subcommands() -> None:
     session = Session()
     table = table_of(session)
     assert session.call("COMMAND", "COUNT") == len(table)
@@ -190,7 +190,7 @@ def test_command_lists_refused_commands_with_the_reason() -> None:
     assert docs[b"group"] == b"unsupported"
 
 
-def test_every_command_says_when_its_arguments_are_too_few() -> None:
+def test_every_command_reports_too_few_arguments() -> None:
     session = Session()
     for name, command in ALL_COMMANDS.items():
         if command.arguments_min > 1:
@@ -198,7 +198,7 @@ def test_every_command_says_when_its_arguments_are_too_few() -> None:
             assert error == f"ERR wrong number of arguments for '{command.name}' command"
 
 
-def test_info_config_and_time() -> None:
+def test_info_config_and_time_reply() -> None:
     session = Session()
     info = session.call("INFO")
     for field in (b"redis_version:7.4.0", b"redis_mode:cluster", b"cluster_enabled:1", b"connected_clients:1"):
@@ -211,7 +211,7 @@ def test_info_config_and_time() -> None:
     assert session.call("TIME") == [b"1700000000", b"0"]
 
 
-def test_commands_about_the_connection() -> None:
+def test_connection_commands_reply_as_in_redis() -> None:
     session = Session()
     assert session.call("PING", "x") == b"x"
     assert session.call("ECHO", "x") == b"x"
@@ -232,7 +232,7 @@ def test_commands_about_the_connection() -> None:
     assert session.call("CLIENT", "GETNAME") is None
 
 
-def test_auth_without_a_password_configured() -> None:
+def test_auth_without_a_configured_password_is_an_error() -> None:
     session = Session()
     assert "without any password configured" in session.error("AUTH", "x")
     assert session.call("AUTH", "default", "x") == b"OK"

@@ -39,7 +39,7 @@ def by_all(cluster: SmallCluster, *arguments: bytes | str | int) -> list[Any]:
 
 
 @pytest.mark.extended
-def test_of_many_clients_one_meets_the_condition() -> None:
+def test_only_one_of_many_clients_meets_the_condition() -> None:
     cluster = SmallCluster(defaults=SERIALISED)
     for arguments, met, missed in (
         (["SET", "lock", "x", "NX", "PX", 30_000], b"OK", None),
@@ -67,7 +67,7 @@ def test_each_command_that_reads_and_writes_builds_on_the_one_before() -> None:
 @pytest.mark.parametrize(
     ("add", "take", "size"), [("SADD", "SPOP", 2), ("ZADD", "ZPOPMIN", 4)], ids=["set", "sorted set"]
 )
-def test_each_member_is_taken_once_and_none_is_missed(add: str, take: str, size: int) -> None:
+def test_each_member_is_popped_once_and_none_is_missed(add: str, take: str, size: int) -> None:
     """`size`: of a reply with two members."""
     cluster = SmallCluster(defaults=SERIALISED)
     clients = CLIENTS_EACH * len(cluster.nodes)
@@ -127,7 +127,7 @@ def test_a_set_that_is_stored_over_itself_misses_nothing(add: str, store: str) -
 
 
 @pytest.mark.parametrize("refused", [False, True])
-def test_commands_that_wait_for_the_same_key_take_one_write_together(refused: bool) -> None:
+def test_commands_that_wait_for_the_same_key_share_one_write(refused: bool) -> None:
     """`refused`: that write is not possible, so each command is tried alone."""
     sessions = [without_conflicts()]
     sessions += [Session(server=sessions[0].server) for _ in range(3)]
@@ -163,7 +163,7 @@ def interrupted(session: Session, change: PutRequest, *arguments: str) -> Any:
     return reply
 
 
-def test_a_write_in_between_is_seen() -> None:
+def test_a_write_between_the_read_and_the_write_is_detected() -> None:
     session = without_conflicts()
     session.call("SET", "k", "a")
     other = PutRequest(b"default", b"k", b"b")
@@ -177,7 +177,7 @@ def test_a_write_in_between_is_seen() -> None:
     assert session.call("GET", "k") == b"20"
 
 
-def test_keepttl_keeps_the_lifetime_of_what_it_replaces() -> None:
+def test_keepttl_keeps_the_ttl_of_the_replaced_value() -> None:
     session = without_conflicts()
     session.call("SET", "k", "a")
     assert interrupted(session, PutRequest(b"default", b"k", b"x", ttl_ms=50_000), "SET", "k", "b", "KEEPTTL") == b"OK"

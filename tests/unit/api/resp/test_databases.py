@@ -57,7 +57,7 @@ def test_a_database_needs_the_rights_to_its_bucket() -> None:
     assert client.call("EVAL", "redis.call('SELECT', 3) return redis.call('GET', 'carts:a')", 0).startswith("NOPERM")
 
 
-def test_transactions_pops_and_messages() -> None:
+def test_transactions_pops_and_messages_keep_to_their_database() -> None:
     clients = Clients(3)
     zero, one, other = clients.client(1), clients.client(2), clients.client(3)
     one.call("SELECT", 1)

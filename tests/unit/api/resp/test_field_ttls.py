@@ -27,7 +27,7 @@ def expiries(client: Client, key: str) -> dict[bytes, tuple[bytes, int]]:
 
 
 @SIZES
-def test_an_expired_field_is_absent_for_every_command(size):
+def test_an_expired_field_is_absent_forevery_command(size):
     clients = Clients()
     client = clients.client()
     fill(client, size, prefix="stays")

@@ -30,7 +30,7 @@ def row_after(*lines: str, presumed: int = first_release.UNKNOWN) -> list[object
     ],
     ids=" | ".join,
 )
-def test_the_first_client_gets_three_elements(lines: tuple[str, ...]) -> None:
+def test_the_first_releases_client_gets_three_elements(lines: tuple[str, ...]) -> None:
     assert len(row_after(*lines)) == 3
 
 
@@ -49,7 +49,7 @@ def test_the_first_client_gets_three_elements(lines: tuple[str, ...]) -> None:
     ],
     ids=" | ".join,
 )
-def test_other_clients_get_four(lines: tuple[str, ...]) -> None:
+def test_other_clients_get_four_elements(lines: tuple[str, ...]) -> None:
     assert len(row_after(*lines)) == 4
 
 

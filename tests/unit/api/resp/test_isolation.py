@@ -36,7 +36,7 @@ def test_exec_does_nothing_if_a_watched_key_has_changed() -> None:
     assert client.together(("MULTI",), ("SET", "k", 3), ("EXEC",))[-1] == [b"OK"], "EXEC forgets what was watched"
 
 
-def test_a_watched_key_that_has_not_changed_lets_exec_go_on() -> None:
+def test_exec_runs_if_the_watched_keys_are_unchanged() -> None:
     client = Clients().client()
     *_, done = client.together(("WATCH", "k", "l"), ("GET", "k"), ("MULTI",), ("INCR", "k"), ("GET", "l"), ("EXEC",))
     assert done == [1, None]
@@ -73,7 +73,7 @@ def test_concurrent_transactions_of_several_nodes_all_take_effect() -> None:
     assert clients.client(2).call("HGET", "h", "f") == b"18"
 
 
-def test_what_cannot_be_isolated_runs_afterwards_in_its_place() -> None:
+def test_commands_that_cannot_be_isolated_run_afterwards_and_keep_their_place_in_the_reply() -> None:
     client = Clients().client()
     batch = (("SET", "k", 1), ("PING",), ("INCR", "k"), ("SET", "l", 5), ("PUBLISH", "news", "x"), ("GET", "k"))
     assert client.together(("MULTI",), *batch, ("EXEC",), ("GET", "l"))[-2:] == [
@@ -91,7 +91,7 @@ def test_a_transaction_counts_in_the_memory_of_its_client_while_it_runs() -> Non
     assert client.connection.held_bytes == 0
 
 
-def test_watch_is_for_buckets_without_conflicts() -> None:
+def test_watch_needs_a_conflicts_none_bucket() -> None:
     client = Clients(defaults=BucketProperties(n=1, r=1, w=1)).client()
     error = client.call("WATCH", "carts:k")
     assert error.startswith("ERR WATCH needs a conflicts=none bucket. Run `quorate bucket set carts conflicts=none`")
@@ -115,7 +115,7 @@ WRITES = [
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("ttl", [0, 1_000])
-def test_a_transaction_leaves_what_its_commands_alone_would_leave(ttl: int) -> None:
+def test_a_transaction_has_the_same_effect_as_its_commands_alone(ttl: int) -> None:
     clients = Clients(defaults=BucketProperties(conflicts="none", strict=True, ttl=ttl))
     client = clients.client()
     for first in WRITES:

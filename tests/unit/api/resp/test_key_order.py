@@ -60,7 +60,7 @@ def random_change_of_members(rng: Random, number: int) -> tuple[str, ...]:
 
 
 def outcome(session: Session, lines: list[tuple[str, ...]], replies: list[Any]) -> list[Any]:
-    """Replies, but for contexts, and what the keys hold afterwards."""
+    """Return the replies without contexts, and the keys' values afterwards."""
     shown = ["context" if line[0] == "KV.DEL" else str(reply) for line, reply in zip(lines, replies, strict=True)]
     return [*shown, session.call("MGET", *KEYS), *[session.call("TTL", key) for key in KEYS]]
 
@@ -71,7 +71,7 @@ def outcome(session: Session, lines: list[tuple[str, ...]], replies: list[Any]) 
 def test_a_pipeline_does_what_its_commands_do_one_after_the_other(
     seed: int, draw: Callable[[Random, int], tuple[str, ...]]
 ) -> None:
-    """Whatever order the store answers in. The twin sends one command at a time."""
+    """This holds in whatever order the store answers. The reference sends one command at a time."""
     rng = Random(seed)
     lines = [draw(rng, number) for number in range(25)]
     twin = Session()
@@ -156,7 +156,7 @@ def test_a_set_that_was_not_run_shares_the_failure_of_the_one_that_replaced_it()
     assert [str(reply) for reply in session.replies()] == [str(b"OK"), "UNKNOWN no answer", "UNKNOWN no answer"]
 
 
-def test_a_long_chain_that_is_answered_at_once() -> None:
+def test_a_long_chain_of_immediately_answered_commands_completes() -> None:
     session = Session()
     session.store.mode = "held"
     refused = command("SET", "k", "v", "NX")
@@ -169,7 +169,7 @@ def test_a_long_chain_that_is_answered_at_once() -> None:
     assert len(replies) == 1000 and all(isinstance(reply, Exception) for reply in replies[600:])
 
 
-def test_what_waits_is_not_run_once_its_client_has_gone() -> None:
+def test_waiting_commands_are_dropped_when_their_client_disconnects() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(command("GET", "k") + command("SET", "k", "late"))
@@ -196,7 +196,7 @@ def test_the_time_limit_of_a_command_begins_when_it_arrives() -> None:
     )
 
 
-def test_waiting_has_an_end() -> None:
+def test_waiting_for_earlier_commands_has_a_time_limit() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(command("DEL", "k") + command("SET", "k", "v"))
@@ -219,7 +219,7 @@ def test_a_reply_has_the_protocol_version_of_its_command() -> None:
 
 
 @pytest.mark.parametrize("asked", ["UNORDERED", "unordered"])
-def test_a_client_of_many_tasks_turns_waiting_off(asked: str) -> None:
+def test_a_client_can_turn_ordering_off(asked: str) -> None:
     session = Session()
     session.call("KV.CLUSTER", asked)
     session.store.mode = "held"

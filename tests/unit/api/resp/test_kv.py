@@ -32,7 +32,7 @@ def test_writes_with_the_empty_context_are_siblings_and_one_without_any_replaces
     assert [sibling[0] for sibling in session.call("KV.GET", "carts:alice")[1]] == [b"the last"]
 
 
-def test_an_absent_key_has_no_siblings_and_a_context_that_has_seen_nothing() -> None:
+def test_an_absent_key_has_no_siblings_and_an_empty_context() -> None:
     session = Session()
     for version in (2, 3):
         session.call("HELLO", version)
@@ -92,7 +92,7 @@ def test_equal_operation_ids_are_equal_and_others_are_not() -> None:
     assert first == again != other
 
 
-def test_a_delete_takes_everything_unless_it_has_a_context() -> None:
+def test_a_delete_removes_all_values_unless_it_has_a_context() -> None:
     session = Session()
     context = session.call("KV.PUT", "k", "old")
     session.call("KV.PUT", "k", "new", "CTX", "")
@@ -142,7 +142,7 @@ def test_a_delete_takes_everything_unless_it_has_a_context() -> None:
         (["KV.RING", "new"], "the version must be an integer"),
     ],
 )
-def test_wrong_input_is_named_and_harms_nothing(arguments: list[str], message: str) -> None:
+def test_wrong_input_is_named_and_changes_nothing(arguments: list[str], message: str) -> None:
     session = Session()
     error = session.error(*arguments)
     assert error.startswith("ERR ")
@@ -187,7 +187,7 @@ def test_documents_are_json() -> None:
     assert (ring["version"], len(ring["members"]), len(ring["owners"])) == (1, 3, 64)
 
 
-def test_the_cluster_is_told_by_its_id() -> None:
+def test_kv_cluster_returns_the_clusters_id() -> None:
     session = Session()
     assert session.call("KV.CLUSTER").decode() == json.loads(session.call("KV.RING"))["cluster_id"]
     assert session.call("COMMAND", "INFO", "kv.cluster")[0][1] == -1
@@ -231,7 +231,7 @@ def test_every_limit_of_a_key_is_reachable() -> None:
     assert session.call("GET", name) == b"v"
 
 
-def test_repair_is_begun_and_looked_at() -> None:
+def test_repair_can_be_started_and_queried() -> None:
     session = Session()
     assert json.loads(session.call("KV.REPAIR", "STATUS")) == {"state": "idle"}
     assert json.loads(session.call("KV.REPAIR", "START", "carts")) == {"state": "done"}

@@ -14,7 +14,7 @@ LATE = "LATE not done"
 
 
 class Client(Session):
-    """Its clock began at another time than the node's."""
+    """A client whose clock has a different origin from the node's."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -30,7 +30,7 @@ class Client(Session):
         return [str(reply)[: len(LATE)] if isinstance(reply, Exception) else "done" for reply in self.replies()]
 
 
-def test_each_write_is_judged_by_its_own_age_when_many_are_read_at_once() -> None:
+def test_each_write_is_checked_by_its_own_age_when_many_are_read_together() -> None:
     client = Client()
     ages = [300, 101, 100, 99, 0]
     puts = [command("KV.PUT", f"k{age}", "v", "TIMEOUT", client.limit(age)) for age in ages]
@@ -56,7 +56,7 @@ def test_the_time_that_a_write_waits_for_its_turn_counts() -> None:
 
 
 @pytest.mark.parametrize("drift", [-0.000_5, 0.000_5])
-def test_clocks_that_drift_apart_make_nothing_late(drift: float) -> None:
+def test_clock_drift_does_not_make_writes_late(drift: float) -> None:
     client = Client()
     for _ in range(24):  # Hours.
         client.clock.monotonic += 3_600_000
@@ -66,7 +66,7 @@ def test_clocks_that_drift_apart_make_nothing_late(drift: float) -> None:
 
 
 @pytest.mark.parametrize("timeout", [(), ("TIMEOUT", LIMIT_MS)])
-def test_without_the_time_of_sending_nothing_is_late(timeout: tuple[Any, ...]) -> None:
+def test_a_write_without_a_send_time_is_never_late(timeout: tuple[Any, ...]) -> None:
     client = Client()
     client.clock.monotonic += 3_600_000
     assert client.call("KV.PUT", "k", "v", *timeout)

@@ -53,7 +53,7 @@ def test_bzpopmin_takes_the_members_in_their_order() -> None:
     assert client.replies(1_000) == [[b"z", b"b", b"2"], None]
 
 
-def test_other_buckets_have_no_lists() -> None:
+def test_always_writable_buckets_refuse_lists() -> None:
     client = Clients(defaults=BucketProperties(n=1, r=1, w=1)).client()
     for command in (("LPUSH", "jobs:l", 1), ("LRANGE", "jobs:l", 0, 1), ("BLPOP", "jobs:l", 1)):
         error = client.call(*command)
@@ -61,7 +61,7 @@ def test_other_buckets_have_no_lists() -> None:
         assert "quorate bucket set jobs conflicts=none" in error
 
 
-def test_a_list_as_a_whole() -> None:
+def test_a_list_can_be_read_and_written_as_a_whole() -> None:
     client = Clients().client()
     client.call("RPUSH", "l", "a", "b")
     _, [sibling] = client.call("KV.GET", "l")

@@ -14,7 +14,7 @@ ON_KEYS = [found for found in ALL_COMMANDS.values() if found.first_key and not f
 
 @pytest.mark.sample(30)
 @pytest.mark.parametrize("found", ON_KEYS, ids=lambda found: found.name)
-def test_one_reply_and_the_connection_goes_on(found: Command) -> None:
+def test_a_long_key_gets_one_reply_and_the_connection_stays_usable(found: Command) -> None:
     count = max(found.arguments_min, 4)
     for place in range(1, min(count, found.arguments_max)):
         session = Session()

@@ -29,7 +29,7 @@ def small_state(monkeypatch):
     return sandbox.LuaSandbox(512 * KIB)
 
 
-def test_a_full_state_refuses_further_scripts(small_state):
+def test_a_full_lua_state_refuses_further_scripts(small_state):
     kept = []
     with pytest.raises(CallerError, match="not enough memory"):
         for number in range(100):

@@ -24,7 +24,7 @@ JOIN = {"kind": "join", "node": "n4"}
 
 
 def changing(session: Session) -> StagedRing:
-    """A ring in which n4 comes and n1 goes: n4 takes over what n1 owns."""
+    """Return a ring in which n4 joins and takes over the partitions of n1, which leaves."""
     ring = staged(session.store.ring())
     *_, newcomer = members_of([7401, 7402, 7403, 7404])
     owners = [4 if owner == 1 else owner for owner in ring.owners]
@@ -36,7 +36,7 @@ def ports(session: Session) -> set[int]:
     return {node[1] for _, _, node in session.call("CLUSTER", "SLOTS")}
 
 
-def test_a_plan_is_shown_begun_and_taken_back() -> None:
+def test_a_plan_is_shown_started_and_aborted() -> None:
     session = Session()
     session.store.data.candidates.append("n4")
     planned = json.loads(session.call("KV.PLAN", json.dumps(JOIN)))
@@ -49,7 +49,7 @@ def test_a_plan_is_shown_begun_and_taken_back() -> None:
     assert "nothing to abort" in session.error("KV.ABORT")
 
 
-def test_every_field_of_a_wish_arrives() -> None:
+def test_every_field_of_a_requested_change_reaches_the_store() -> None:
     session = Session()
     change = MembershipChange("replace", "n1", by="n5", stopped=True)
     session.call("KV.PLAN", msgspec.json.encode(change))
@@ -58,7 +58,7 @@ def test_every_field_of_a_wish_arrives() -> None:
     assert session.store.requests == [change, MembershipChange("weight", "n1", weight=3), (change, "abc")]
 
 
-def test_members_and_lost_ones() -> None:
+def test_members_are_listed_and_lost_ones_can_be_forced_out() -> None:
     session = Session()
     assert [member["name"] for member in json.loads(session.call("KV.MEMBERS"))["members"]] == ["n1", "n2", "n3"]
     assert json.loads(session.call("KV.FORCE", '["n1", "n2"]'))["forced"]
@@ -68,7 +68,7 @@ def test_members_and_lost_ones() -> None:
 @pytest.mark.parametrize(
     "command", [["KV.PLAN", json.dumps(JOIN)], ["KV.ABORT"], ["KV.FORCE", '["n1"]'], ["KV.MEMBERS"]]
 )
-def test_failures_of_the_store_are_told(command: list[str]) -> None:
+def test_failures_of_the_store_are_reported(command: list[str]) -> None:
     session = Session()
     session.store.fail_next.append(Failure("unavailable", "no majority answers", ["n2", "n3"]))
     assert session.error(*command) == "UNAVAILABLE no majority answers (no answer from n2, n3)"
@@ -109,7 +109,7 @@ def test_wrong_input_is_named_and_reaches_no_store(arguments: list[str], message
     assert session.call("PING") == b"PONG"
 
 
-def test_redis_clients_see_the_side_that_is_read() -> None:
+def test_redis_clients_see_the_replicas_that_serve_reads() -> None:
     session = Session()
     ring = changing(session)
     session.store.data.ring = ring
@@ -124,7 +124,7 @@ def test_redis_clients_see_the_side_that_is_read() -> None:
     assert ports(session) == {7401, 7402, 7403}
 
 
-def test_slots_follow_the_owners_of_the_side_that_is_read() -> None:
+def test_slots_follow_the_owners_that_serve_reads() -> None:
     session = Session()
     for ring in (changing(session), next_stage(changing(session))):
         session.store.data.ring = ring
@@ -145,7 +145,7 @@ def test_a_node_knows_its_own_id_before_it_is_read_and_after_it_has_left(number:
         assert session.call("CLUSTER", "MYID") == f"{number:032x}".encode().ljust(40, b"0")
 
 
-def test_the_ring_is_told_with_the_plan_and_the_defaults() -> None:
+def test_the_ring_is_returned_with_the_plan_and_the_defaults() -> None:
     session = Session()
     session.store.data.ring = changing(session)
     session.store.data.buckets = BucketTable(buckets={b"default": BucketSettings(n=1)})

@@ -59,7 +59,7 @@ def test_requests_become_commands(data: bytes, commands: list[list[bytes]]) -> N
         (b"x" * limits.INLINE_COMMAND_BYTES_MAX, "too big inline request"),
     ],
 )
-def test_what_is_no_request_is_refused(data: bytes, message: str) -> None:
+def test_malformed_requests_are_refused(data: bytes, message: str) -> None:
     with pytest.raises(ProtocolError, match=re.escape(message)) as raised:
         parse(data)
     assert str(raised.value).startswith("Protocol error: ")
@@ -75,7 +75,7 @@ def test_sizes_are_checked_against_the_whole_command() -> None:
         parse(b"*3\r\n$60\r\n" + b"a" * 60 + b"\r\n$60\r\n", bytes_max=99)
 
 
-def test_the_bound_counts_again_for_each_command() -> None:
+def test_the_size_limit_applies_to_each_command_separately() -> None:
     data = command("a" * 60) * 5
     assert len(parse(data, bytes_max=100)) == 5
     parser = RequestParser(bytes_max=100)
@@ -95,7 +95,7 @@ def test_arguments_are_bounded_by_number_and_by_what_they_could_hold() -> None:
 
 
 @pytest.mark.parametrize("data", [b"*1\r\n$%d\r\nabc" % (60 * limits.MIB), b"*60000\r\n$3\r\nabc\r\n"])
-def test_nothing_declared_takes_memory(data: bytes) -> None:
+def test_declared_lengths_allocate_nothing(data: bytes) -> None:
     tracemalloc.start()
     try:
         assert parse(data) == []
@@ -105,7 +105,7 @@ def test_nothing_declared_takes_memory(data: bytes) -> None:
     assert peak_bytes < 64 * limits.KIB
 
 
-def test_a_large_argument_in_small_pieces_is_not_looked_at_until_it_is_there() -> None:
+def test_a_large_argument_in_small_pieces_is_parsed_only_when_complete() -> None:
     """Linear cost: between the first piece and the last the parser only appends."""
     value = b"v" * (1 * limits.MIB)
     data = command("SET", "k", value)
@@ -119,7 +119,7 @@ def test_a_large_argument_in_small_pieces_is_not_looked_at_until_it_is_there() -
     assert looks <= 3
 
 
-def test_it_knows_when_a_command_has_begun() -> None:
+def test_the_parser_reports_when_a_command_has_begun() -> None:
     parser = RequestParser()
     for piece, begun in [(b"*", True), (b"1\r\n$4\r\nPI", True), (b"NG\r\n", False), (b"PI", True), (b"NG\n", False)]:
         parser.feed(piece)

@@ -35,7 +35,7 @@ def test_a_pipeline_has_a_bounded_number_of_requests_in_flight() -> None:
     assert session.connection.in_flight == 0
 
 
-def test_commands_on_many_keys_count_for_all_that_they_ask() -> None:
+def test_commands_on_many_keys_count_once_for_each_request() -> None:
     session = Session()
     session.store.mode = "held"
     keys = [f"k{i}" for i in range(limits.FAN_OUT_REQUESTS_MAX)]
@@ -86,7 +86,7 @@ def test_an_overloaded_node_gets_fewer_requests_at_a_time_until_it_has_recovered
     assert session.connection.in_flight_max == limits.PIPELINE_REQUESTS_MAX
 
 
-def test_waiting_for_an_overloaded_node_has_an_end() -> None:
+def test_waiting_for_an_overloaded_node_has_a_time_limit() -> None:
     session = Session()
     session.store.fail_next = [OVERLOADED] * 1_000
     session.receive(command("GET", "a") + command("GET", "b"))
@@ -114,7 +114,7 @@ def test_commands_that_come_alone_or_have_a_time_limit_are_refused_immediately()
     assert str(session.replies()[0]).startswith("OVERLOADED")
 
 
-def test_what_waits_is_not_done_once_its_client_has_gone() -> None:
+def test_waiting_commands_are_dropped_when_their_client_disconnects() -> None:
     session = Session()
     session.store.fail_next = [OVERLOADED]
     session.receive(command("SET", "a", 1) + command("PING"))

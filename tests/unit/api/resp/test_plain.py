@@ -21,7 +21,7 @@ def values_of(session: Session, name: str) -> list[bytes]:
     return [sibling[0] for sibling in session.call("KV.GET", name)[1]]
 
 
-def test_set_and_get() -> None:
+def test_get_returns_what_set_stored() -> None:
     session = Session()
     assert session.call("GET", "k") is None
     assert session.call("set", "k", b"\r\n\0") == b"OK"
@@ -33,7 +33,7 @@ def test_set_and_get() -> None:
     assert session.call("TYPE", "absent") == b"none"
 
 
-def test_null_is_of_the_protocol_version() -> None:
+def test_null_is_encoded_for_the_protocol_version() -> None:
     session = Session()
     assert session.raw("GET", "k") == b"$-1\r\n"
     assert session.raw("MGET", "k") == b"*1\r\n$-1\r\n"
@@ -50,7 +50,7 @@ def test_set_overwrites_what_its_coordinator_has_seen() -> None:
     assert values_of(session, "k") == [b"three"]
 
 
-def test_get_of_siblings_answers_the_latest_and_counts() -> None:
+def test_get_of_siblings_returns_the_latest_and_counts_the_conflict() -> None:
     session = Session()
     session.call("KV.PUT", "k", "one")
     assert session.call("GET", "k") == b"one"
@@ -70,7 +70,7 @@ def test_get_of_siblings_answers_the_latest_and_counts() -> None:
         (["PXAT", 1_700_000_000_777], 777),
     ],
 )
-def test_set_with_a_lifetime(options: list[Any], milliseconds: int) -> None:
+def test_set_accepts_a_ttl(options: list[Any], milliseconds: int) -> None:
     session = Session()
     session.call("SET", "k", "v", *options)
     assert session.call("PTTL", "k") == milliseconds
@@ -124,7 +124,7 @@ def test_a_direct_write_is_repeated_only_while_its_collection_is_being_prepared(
     assert len(session.store.requests) == 5
 
 
-def test_set_without_a_lifetime_takes_the_buckets() -> None:
+def test_set_without_a_ttl_uses_the_buckets_ttl() -> None:
     session = Session()
     session.call("SET", "k", "v")
     session.call("SET", "k", "v", "EX", 5)
@@ -144,7 +144,7 @@ def test_set_get_answers_the_old_value() -> None:
     assert session.call("PTTL", "k") == -1
 
 
-def test_keepttl_keeps_it() -> None:
+def test_keepttl_keeps_the_ttl() -> None:
     session = Session()
     session.call("SET", "k", "v", "PX", 5000)
     session.clock.wall += 1000
@@ -173,7 +173,7 @@ def test_keepttl_keeps_it() -> None:
         (["SCAN", "0", "COUNT", "0"], "COUNT must be from 1"),
     ],
 )
-def test_what_cannot_be_honoured_is_refused(arguments: list[str], message: str) -> None:
+def test_unsupported_options_are_refused(arguments: list[str], message: str) -> None:
     session = Session()
     error = session.error(*arguments)
     assert error.startswith("ERR ")
@@ -202,7 +202,7 @@ def test_an_unknown_command_is_quoted_safely() -> None:
     assert len(error) < 200
 
 
-def test_several_keys_at_once() -> None:
+def test_commands_accept_several_keys() -> None:
     session = Session()
     assert session.call("MSET", "a", 1, "carts:b", 2, "{c}d", 3, "a", 4) == b"OK"
     assert session.call("MGET", "a", "carts:b", "absent", "{c}d") == [b"4", b"2", None, b"3"]
@@ -291,14 +291,14 @@ def test_deleting_nothing_writes_nothing() -> None:
     assert session.store.data.records == {}
 
 
-def test_getdel_answers_what_it_deletes() -> None:
+def test_getdel_returns_the_value_that_it_deletes() -> None:
     session = Session()
     session.call("SET", "k", "v")
     assert session.call("GETDEL", "k") == b"v"
     assert session.call("GET", "k") is None
 
 
-def test_lifetimes_are_given_and_taken() -> None:
+def test_ttls_can_be_set_and_removed() -> None:
     session = Session()
     assert session.call("EXPIRE", "k", 10) == 0
     assert session.call("PERSIST", "k") == 0
@@ -365,7 +365,7 @@ def test_a_lifetime_in_the_past_deletes() -> None:
         assert session.call(name, "k", lifetime) == 0
 
 
-def test_failures_of_single_events_are_reported() -> None:
+def test_failures_of_getdel_and_getset_are_reported() -> None:
     for arguments in (["GETDEL", "k"], ["EXPIRE", "k", 0], ["SET", "k", "w", "GET"], ["DEL", "k"]):
         session = Session()
         session.call("SET", "k", "v", "EX", 100)

@@ -56,7 +56,7 @@ def test_the_element_goes_to_one_other_client_although_marks_are_gone_and_the_ri
 
 
 @pytest.mark.parametrize("pop", [ONE_KEY, TWO_KEYS])
-def test_a_write_that_arrives_after_its_client_has_left_takes_nothing(pop: tuple[Any, ...]) -> None:
+def test_a_write_that_arrives_after_its_client_has_left_pops_nothing(pop: tuple[Any, ...]) -> None:
     cluster, worker, outage = begin(pop, done=False)
     worker.hang_up()
     outage.end()
@@ -113,7 +113,7 @@ def test_a_pop_that_does_not_block_waits_for_its_outcome(pop: str, done: bool) -
 @pytest.mark.parametrize("pop", PLAIN_POPS)
 @pytest.mark.parametrize("done", [False, True])
 @pytest.mark.parametrize("end", ["reset", "close", "time limit"])
-def test_a_pop_whose_client_waits_no_longer_leaves_the_key_as_it_was(
+def test_a_pop_whose_client_has_stopped_waiting_leaves_the_key_unchanged(
     pop: str, done: bool, end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "REQUEUE_MS_MAX", 2_000)
@@ -256,7 +256,7 @@ def test_a_pop_waits_through_a_stall_of_the_other_replicas() -> None:
     assert worker.call("LRANGE", KEY, 0, -1) == [b"next"]
 
 
-def test_a_pop_does_not_wait_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_pop_does_not_wait_forever(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REQUEUE_MS_MAX", 2_000)
     _, worker, _ = begin(("LPOP", KEY), done=True)
     assert str(worker.reply()).startswith("UNKNOWN")

@@ -45,7 +45,7 @@ def size_after(cluster: TaggedCluster, client: Session, size: str) -> Any:
 @pytest.mark.parametrize(("add", "member", "take", "size"), POPS)
 @pytest.mark.parametrize(("origin", "strict"), [("second", "false"), ("fallback", "false"), ("fallback", "true")])
 @pytest.mark.parametrize("count", [1, 2_000])
-def test_whenever_a_fault_begins_the_element_goes_back(add, member, take, size, origin, strict, count) -> None:
+def test_the_element_is_put_back_whenever_the_fault_begins(add, member, take, size, origin, strict, count) -> None:
     cluster = TaggedCluster(f"strict={strict}")
     node = getattr(cluster, origin)
     members = " ".join(member.format(f"job{number}") for number in range(count))

@@ -44,7 +44,7 @@ def test_a_message_reaches_the_subscribers_of_its_channel() -> None:
     assert writer.store.published[0] == (b"news", b"\r\n\0", False)
 
 
-def test_patterns_and_sharded_channels() -> None:
+def test_patterns_and_sharded_channels_deliver_messages() -> None:
     one = Session()
     writer = beside(one)
     assert subscribed(one, "PSUBSCRIBE", "n*", "*s") == [[b"psubscribe", b"n*", 1], [b"psubscribe", b"*s", 2]]
@@ -58,7 +58,7 @@ def test_patterns_and_sharded_channels() -> None:
     assert one.replies() == [[b"smessage", b"news", b"y"]]
 
 
-def test_what_other_nodes_publish_arrives_too() -> None:
+def test_messages_published_on_other_nodes_arrive_too() -> None:
     session = Session()
     subscribed(session, "SUBSCRIBE", "news")
     session.store.deliver(b"news", b"from afar", False)
@@ -67,7 +67,7 @@ def test_what_other_nodes_publish_arrives_too() -> None:
     assert session.replies() == [[b"message", b"news", b"from afar"]]
 
 
-def test_unsubscribing() -> None:
+def test_unsubscribing_ends_the_subscriptions() -> None:
     session = Session()
     writer = beside(session)
     assert subscribed(session, "UNSUBSCRIBE") == [[b"unsubscribe", None, 0]]
@@ -81,7 +81,7 @@ def test_unsubscribing() -> None:
     assert published(writer, "PUBLISH", "a", "x") == 0
 
 
-def test_resp2_executes_little_while_subscribed() -> None:
+def test_resp2_allows_few_commands_while_subscribed() -> None:
     session = Session()
     subscribed(session, "SUBSCRIBE", "news")
     assert session.error("SET", "k", "v").startswith("ERR 'SET' was not executed: while it is subscribed")
@@ -138,7 +138,7 @@ def test_publish_waits_for_the_writes_before_it() -> None:
     assert session.replies() == [b"OK", 1]
 
 
-def test_publish_in_a_transaction_and_no_subscribe() -> None:
+def test_a_transaction_allows_publish_but_not_subscribe() -> None:
     session = Session()
     session.call("MULTI")
     assert session.call("PUBLISH", "news", "x") == b"QUEUED"
@@ -148,7 +148,7 @@ def test_publish_in_a_transaction_and_no_subscribe() -> None:
     assert session.error("EXEC").startswith("EXECABORT")
 
 
-def test_pubsub_tells_of_the_subscriptions_on_this_node() -> None:
+def test_pubsub_lists_the_subscriptions_on_this_node() -> None:
     session = Session()
     one, two = beside(session), beside(session)
     subscribed(one, "SUBSCRIBE", "news", "sport")
@@ -229,7 +229,7 @@ def test_channels_belong_to_buckets_as_keys_do() -> None:
     assert len(subscribed(session, "PSUBSCRIBE", "carts:*")) == 1
 
 
-def test_who_loses_the_right_to_a_channel_is_disconnected() -> None:
+def test_a_client_that_loses_the_right_to_a_channel_is_disconnected() -> None:
     session = Session(password="sesame")
     session.server.logins.renew({"shop": user(read=("catalog", "logs"))})
     session.call("AUTH", "shop", PASSWORD)

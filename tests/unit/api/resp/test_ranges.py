@@ -25,7 +25,7 @@ def names(*numbers: int) -> list[bytes]:
     return [EVENTS[number - 1].encode() for number in numbers]
 
 
-def test_from_to_and_rev() -> None:
+def test_ranges_honour_from_to_and_rev() -> None:
     session = stocked()
     assert session.call("KV.RANGE", "events:{alice}") == [b"", names(1, 2, 3, 4, 5, 6, 7)]
     assert session.call("KV.RANGE", "events:{alice}", "FROM", "03", "TO", "05") == [b"", names(3, 4)]
@@ -34,7 +34,7 @@ def test_from_to_and_rev() -> None:
     assert session.call("KV.RANGE", "{alice}") == [b"", [b"{alice}03"]]
 
 
-def test_a_tag_in_the_name_of_the_bucket() -> None:
+def test_a_tag_can_be_in_the_name_of_the_bucket() -> None:
     session = Session()
     for name in ("{alice}:cart", "{alice}:", "{alice}x"):
         session.call("SET", name, "v")
@@ -43,7 +43,7 @@ def test_a_tag_in_the_name_of_the_bucket() -> None:
     assert session.call("KV.RANGE", "{alice}") == [b"", [b"{alice}x"]]
 
 
-def test_a_page_goes_on_where_the_one_before_it_ended() -> None:
+def test_a_page_continues_where_the_previous_one_ended() -> None:
     session = stocked()
     cursor, found = session.call("KV.RANGE", "events:{alice}", "FROM", "02", "LIMIT", 4, "REV")
     assert found == names(7, 6, 5, 4)
@@ -51,7 +51,7 @@ def test_a_page_goes_on_where_the_one_before_it_ended() -> None:
     assert rest == [b"", names(3, 2)]
 
 
-def test_values_are_what_a_get_replies() -> None:
+def test_values_have_the_form_of_a_get_reply() -> None:
     session = stocked()
     session.call("KV.PUT", EVENTS[1], "beside", "CTX", "")
     _, entries = session.call("KV.RANGE", "events:{alice}", "TO", "03", "VALUES")
@@ -80,13 +80,13 @@ def test_wrong_input_is_named(arguments: list[str], message: str) -> None:
     assert session.store.requests == []
 
 
-def test_it_needs_the_right_to_read_the_bucket() -> None:
+def test_a_range_needs_the_right_to_read_the_bucket() -> None:
     session = session_of()
     assert session.call("KV.RANGE", "catalog:{shoes}") == [b"", []]
     assert session.error("KV.RANGE", "payroll:{alice}").startswith("NOPERM user 'shop' may not read bucket 'payroll'")
 
 
-def test_it_includes_what_the_same_connection_has_written_before() -> None:
+def test_a_range_includes_earlier_writes_of_the_same_connection() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(command("SET", EVENTS[0], "v") + command("KV.RANGE", "events:{alice}"))
@@ -97,7 +97,7 @@ def test_it_includes_what_the_same_connection_has_written_before() -> None:
     assert session.replies() == [b"OK", [b"", names(1)]]
 
 
-def test_cluster_clients_send_it_to_the_replicas_of_its_keys() -> None:
+def test_cluster_clients_send_a_range_to_the_replicas_of_its_keys() -> None:
     session = Session()
     [[_, _, _, first, last, step, *_]] = session.call("COMMAND", "INFO", "KV.RANGE")
     assert (first, last, step) == (1, 1, 1)

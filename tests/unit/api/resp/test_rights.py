@@ -55,13 +55,13 @@ def test_operators_commands_are_for_admins(words: tuple[str, ...]) -> None:
 
 
 @pytest.mark.parametrize("words", sorted(ROUTING), ids=" ".join)
-def test_every_client_can_route(words: tuple[str, ...]) -> None:
+def test_every_user_may_run_the_routing_commands(words: tuple[str, ...]) -> None:
     assert not isinstance(session_of().call(*words), hiredis.ReplyError)
 
 
 @pytest.mark.sample(30)
 @pytest.mark.parametrize("words", key_commands("payroll"), ids=" ".join)
-def test_keys_of_other_buckets_are_out_of_reach(words: tuple[str, ...]) -> None:
+def test_keys_of_other_buckets_are_forbidden(words: tuple[str, ...]) -> None:
     """The answer is the same whether the key exists or not, and nothing is done."""
     answers = []
     for exists in (False, True):
@@ -146,7 +146,7 @@ def test_a_dropped_password_ends_its_connections_only() -> None:
     assert newer.call("SET", "carts:a", "v") == b"OK"
 
 
-def test_what_follows_a_login_waits_for_it() -> None:
+def test_commands_after_a_login_wait_for_it() -> None:
     """Clients send AUTH and the next commands in one piece."""
     session = Session(password="sesame")
     held: list[Any] = []

@@ -104,7 +104,7 @@ STATES: dict[str, Callable[[Session, Words], Any]] = {
 }
 
 
-def test_the_walk_covers_every_command_that_needs_a_right() -> None:
+def test_the_test_covers_every_command_that_needs_a_right() -> None:
     guarded = {entry.name for entry in ALL_COMMANDS.values() if NEEDS.get(entry.name) is not Need.NOTHING}
     assert guarded == {words[0].lower() for words in FORBIDDEN}
 

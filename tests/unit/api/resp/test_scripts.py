@@ -1,4 +1,4 @@
-"""EVAL and its kin: atomic on one key, sandboxed, bounded."""
+"""EVAL and related commands are atomic on one key, sandboxed and bounded."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_a_script_can_use_keys_that_it_has_not_announced() -> None:
 
 
 @pytest.mark.extended
-def test_keys_in_a_script() -> None:
+def test_a_script_can_list_keys() -> None:
     clients = Clients(3)
     clients.servers[1].logins.renew({"shop": user(write=("carts",))})
     admin, client = clients.client(2), clients.client(1)
@@ -137,7 +137,7 @@ def test_all_names_that_a_script_lists_have_a_limit_together(monkeypatch: pytest
     assert client.call("EVAL", both, 0).startswith("ERR KEYS finds more than 3 bytes of names")
 
 
-def test_scripts_that_only_read() -> None:
+def test_read_only_scripts_cannot_write() -> None:
     client = Clients().client()
     client.call("SET", "k", "v")
     assert client.call("EVAL_RO", "return redis.call('GET', KEYS[1])", 1, "k") == b"v"
@@ -157,7 +157,7 @@ def test_the_commands_of_a_script_need_the_rights_of_its_user() -> None:
     assert client.call("EVAL_RO", COUNT, 1, "payroll:n", 1).startswith("NOPERM")
 
 
-def test_a_script_that_fails_leaves_what_it_has_written_as_in_redis() -> None:
+def test_a_failed_script_keeps_its_earlier_writes_as_in_redis() -> None:
     client = Clients().client()
     error = client.call("EVAL", "redis.call('SET', KEYS[1], 1) return redis.call('HGET', KEYS[1], 'f')", 1, "k")
     assert error.startswith("WRONGTYPE Operation against a key holding the wrong kind of value script: ")
@@ -184,7 +184,7 @@ def test_scripts_in_transactions_take_part_in_them() -> None:
     ],
 )
 @pytest.mark.usefixtures("short_limit")
-def test_a_script_that_would_run_for_ever_is_ended_and_the_next_one_runs(endless: str) -> None:
+def test_a_script_that_would_run_forever_is_ended_and_the_next_one_runs(endless: str) -> None:
     client = Clients().client()
     error = client.call("EVAL", endless, 0, 1, 2, 3)
     assert "the script has run for too long" in error or "not enough memory" in error
@@ -237,7 +237,7 @@ def test_large_data_ends_the_script_and_not_the_node(body: str, sizes: list[int]
         ("if then", "Error compiling script"),
     ],
 )
-def test_the_sandbox(body: str, error: str) -> None:
+def test_the_sandbox_confines_scripts(body: str, error: str) -> None:
     answer = evaluate(body)
     assert answer is None if not error else error in answer
 
@@ -339,7 +339,7 @@ def test_a_script_that_does_not_commit_publishes_nothing() -> None:
     assert client.call("EVAL", "redis.call('PUBLISH', 'news', 0)", 0).startswith("NOPERM")
 
 
-def test_time_and_json() -> None:
+def test_scripts_can_use_time_and_json() -> None:
     assert evaluate("return #redis.call('TIME')") == 2
     body = """local all = cjson.decode(ARGV[1]) all.n = all.n + 1 all.list[3] = cjson.null return cjson.encode(all)"""
     import json

@@ -15,7 +15,7 @@ def a_session(**options: object) -> Session:
     return session
 
 
-def test_a_conflict_writes_nothing_and_returns_what_the_keys_hold() -> None:
+def test_a_conflict_writes_nothing_and_returns_the_keys_values() -> None:
     session = a_session()
     old = session.call("KV.PUT", "carts:a", "1")
     new = session.call("KV.PUT", "carts:a", "2")
@@ -26,7 +26,7 @@ def test_a_conflict_writes_nothing_and_returns_what_the_keys_hold() -> None:
     assert (session.call("MGET", "carts:a", "carts:b"), session.call("TTL", "carts:b")) == ([None, b"x"], 60)
 
 
-def test_of_two_that_read_both_keys_and_write_one_each_only_one_commits() -> None:
+def test_only_one_of_two_transactions_with_write_skew_commits() -> None:
     cluster = TransactionCluster()
     clients = [cluster.client(1), cluster.client(2)]
     conditions = [word for key in ("b:x", "c:y") for word in ("IF", key, clients[0].call("KV.PUT", key, "1"))]

@@ -42,7 +42,7 @@ def test_discard_drops_the_batch() -> None:
     assert session.error("DISCARD") == "ERR DISCARD without MULTI"
 
 
-def test_an_empty_batch() -> None:
+def test_an_empty_batch_returns_an_empty_array() -> None:
     assert sent_together(Session(), ("MULTI",), ("EXEC",), ("PING",)) == [b"OK", [], b"PONG"]
 
 
@@ -69,7 +69,7 @@ def test_a_command_that_fails_leaves_the_others_as_they_are() -> None:
     assert replies[4][1].startswith("ERR ")
 
 
-def test_multi_in_multi_is_an_error_that_ends_nothing() -> None:
+def test_a_nested_multi_is_an_error_that_keeps_the_transaction_open() -> None:
     replies = sent_together(Session(), ("MULTI",), ("SET", "k", "v"), ("MULTI",), ("WATCH", "k"), ("EXEC",))
     assert replies[2:] == ["ERR MULTI calls can not be nested", "ERR WATCH inside MULTI is not allowed", [b"OK"]]
 
@@ -80,7 +80,7 @@ def test_unwatch_is_accepted_everywhere() -> None:
     assert sent_together(session, ("MULTI",), ("UNWATCH",), ("EXEC",)) == [b"OK", b"QUEUED", [b"OK"]]
 
 
-def test_commands_on_a_key_run_in_order_and_what_comes_after_exec_waits_too() -> None:
+def test_commands_on_a_key_run_in_order_and_later_commands_wait_for_exec() -> None:
     session = Session()
     session.store.mode = "held"
     batch = (("MULTI",), ("SET", "k", "1"), ("DEL", "k"), ("SET", "k", "2"), ("GET", "k"), ("EXEC",))
@@ -108,7 +108,7 @@ def test_a_long_batch_has_no_more_requests_in_flight_than_a_pipeline() -> None:
     assert session.replies()[-2:] == [[b"OK"] * count, b"PONG"]
 
 
-def test_a_client_that_closes_its_end_or_a_node_that_stops_does_not_cut_a_batch_in_two() -> None:
+def test_a_half_close_or_a_stopping_node_does_not_split_a_batch() -> None:
     session = Session()
     session.store.mode = "held"
     count = 2 * limits.PIPELINE_REQUESTS_MAX
@@ -133,7 +133,7 @@ def test_a_batch_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert done.startswith("EXECABORT")
 
 
-def test_a_batch_counts_in_the_memory_of_all_clients_and_gives_way() -> None:
+def test_a_batch_counts_in_the_memory_of_all_clients_and_can_be_evicted() -> None:
     session = Session()
     session.server.memory = memory = ClientMemory(session.clock, bytes_max=1 << 20)
     session.receive(command("MULTI") + command("SET", "k", b"v" * (600 << 10)))
@@ -144,7 +144,7 @@ def test_a_batch_counts_in_the_memory_of_all_clients_and_gives_way() -> None:
     assert session.call("GET", "k") is None
 
 
-def test_what_is_left_of_a_batch_counts_while_it_runs() -> None:
+def test_the_rest_of_a_batch_counts_in_memory_while_it_runs() -> None:
     session = Session()
     session.store.mode = "held"
     value = b"v" * 1_000
@@ -170,7 +170,7 @@ def test_each_command_needs_its_right_when_it_is_queued() -> None:
     assert sent_together(session, ("MULTI",), ("SET", "carts:a", 1), ("EXEC",))[2] == [b"OK"]
 
 
-def test_and_when_it_runs() -> None:
+def test_each_command_needs_its_right_again_when_it_runs() -> None:
     """A change of users in between does not end the transaction either."""
     session = Session(password="sesame")
     session.server.logins.renew({"shop": user(write=("carts",))})
@@ -183,7 +183,7 @@ def test_and_when_it_runs() -> None:
     assert refused.startswith("NOPERM") and done == b"OK"
 
 
-def test_an_overloaded_node_has_the_commands_of_a_batch_wait() -> None:
+def test_the_commands_of_a_batch_wait_for_an_overloaded_node() -> None:
     session = Session()
     session.store.fail_next = [Failure("overloaded", "too many requests", [], 20)]
     sent_together(session, ("MULTI",), ("SET", "k", "v"), ("EXEC",))

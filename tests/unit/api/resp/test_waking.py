@@ -93,7 +93,7 @@ def test_a_chain_of_blocked_moves_has_happened_when_the_push_is_acknowledged(wri
         ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", "XADD s * a b"),
     ],
 )
-def test_the_blocked_clients_of_all_nodes_have_had_their_turn_by_then(blocked: str, write: str) -> None:
+def test_blocked_clients_of_all_nodes_have_popped_when_the_push_is_acknowledged(blocked: str, write: str) -> None:
     clients = Clients(3)
     clients.client().call("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM")
     workers = [waiting(clients, node, *blocked.split()) for node in (1, 2, 3)]
@@ -111,7 +111,7 @@ def test_a_push_does_not_wait_long_for_a_node_that_has_stalled() -> None:
 
 
 @pytest.mark.parametrize(("level", "key"), [(10, "other"), (9, "jobs")])
-def test_a_push_asks_nothing_about_a_key_without_waiters_or_beside_old_nodes(level: int, key: str) -> None:
+def test_a_push_sends_no_message_for_a_key_without_waiters_or_with_old_nodes(level: int, key: str) -> None:
     cluster = TransactionCluster(level=level)
     cluster.client(1).send(("BLPOP", key, 0))
     cluster.world.run(SOON_MS)
@@ -149,7 +149,7 @@ def test_a_client_waits_through_the_loss_of_the_replica_that_has_its_watch() -> 
     assert worker.replies(SOON_MS) == [JOB]
 
 
-def test_a_lost_wake_only_delays_the_client(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lost_wakeup_only_delays_the_client(monkeypatch: pytest.MonkeyPatch) -> None:
     clients = Clients(3)
     transmit = clients.cluster.transmit
     monkeypatch.setattr(clients.cluster, "transmit", lambda *sent: isinstance(sent[2], KeyChanged) or transmit(*sent))

@@ -20,7 +20,7 @@ CHANGE = {"bucket": "carts", "before": {"n": 1, "r": 1, "w": 1}, "after": {"n": 
 
 
 class Buckets(Cluster):
-    """One bucket, asked about and changed; `told` is told answer by answer, the last one again and again."""
+    """Answers queries and changes of one bucket. It sends the answers in `told` in order, and repeats the last."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -53,7 +53,7 @@ def call(cluster: Buckets, *arguments: str) -> int:
     return run(["bucket", *arguments, "--node", cluster.nodes[0].address])
 
 
-def test_a_change_in_force_is_shown(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
+def test_an_applied_change_is_shown(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
     assert call(cluster, "set", "carts", "ttl=9", "durability=os") == 0
     assert cluster.nodes[0].commands == [[b"KV.BUCKET", b"carts", b"ttl=9", b"durability=os"]]
     assert capfd.readouterr().out.splitlines()[:3] == ["n=3", "r=2", "w=2"]
@@ -63,7 +63,7 @@ def test_a_change_in_force_is_shown(cluster: Buckets, capfd: pytest.CaptureFixtu
     ("value", "text"),
     [("lww", "only the one written last"), ("siblings", "are kept from now on"), ("none", "only the latest is kept")],
 )
-def test_what_happens_to_siblings_is_said(
+def test_the_effect_on_siblings_is_explained(
     value: str, text: str, cluster: Buckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert call(cluster, "set", "carts", f"conflicts={value}") == 0
@@ -80,7 +80,7 @@ def test_what_happens_to_siblings_is_said(
         (["empty", "conflicts=none"], [], True),
     ],
 )
-def test_siblings_are_dropped_only_after_a_question(
+def test_siblings_are_dropped_only_after_confirmation(
     arguments: list[str], answers: list[str], changes: bool, cluster: Buckets, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     left = answers.copy()
@@ -91,7 +91,7 @@ def test_siblings_are_dropped_only_after_a_question(
     assert not left
 
 
-def test_the_end_of_a_change_that_moves_data_is_waited_for(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_command_waits_for_a_change_that_moves_data(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
     cluster.told = [ONE.becoming(THREE), THREE.becoming(THREE)]
     cluster.transfers = [under_way(2, "p", buckets=[CHANGE]), under_way(3, "p", "read new", left=0), steady(4)]
     assert call(cluster, "set", "carts", "n=3") == 0
@@ -112,7 +112,7 @@ def test_conflicts_none_is_a_success_only_when_every_member_uses_it(
     assert code or len(cluster.sent(b"KV.STATUS")) == 3
 
 
-def test_without_waiting_it_says_what_the_bucket_becomes(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
+def test_no_wait_prints_the_future_properties(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
     cluster.told = [ONE.becoming(THREE)]
     assert call(cluster, "set", "--no-wait", "--defaults", "n=3") == 0
     assert cluster.nodes[0].commands == [[b"KV.DEFAULTS", b"n=3"]]
@@ -120,14 +120,14 @@ def test_without_waiting_it_says_what_the_bucket_becomes(cluster: Buckets, capfd
     assert said.out.startswith("n=1\n") and "becomes n=3 r=2 w=2 once the data has moved" in said.err
 
 
-def test_a_change_that_was_taken_back_is_no_success(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
+def test_an_aborted_change_is_reported_as_a_failure(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
     cluster.told = [ONE.becoming(THREE), ONE.becoming(ONE)]
     cluster.transfers = [under_way(2, "p", buckets=[CHANGE]), steady(3)]
     assert call(cluster, "set", "carts", "n=3") == 1
     assert "was aborted" in capfd.readouterr().err
 
 
-def test_another_change_is_waited_for_and_wrong_input_is_not(
+def test_the_command_waits_for_another_change_but_fails_on_wrong_input(
     cluster: Buckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.told = [f"{UNDER_WAY} p is under way", THREE.becoming(THREE)]
@@ -142,7 +142,7 @@ def test_another_change_is_waited_for_and_wrong_input_is_not(
 @pytest.mark.parametrize(
     "arguments", [["set", "carts"], ["set", "carts", "n"], ["show"], ["show", "carts", "--defaults"], ["set", "n=3"]]
 )
-def test_wrong_usage_is_refused_before_anything_is_asked(cluster: Buckets, arguments: list[str]) -> None:
+def test_wrong_usage_is_refused_before_any_request(cluster: Buckets, arguments: list[str]) -> None:
     assert call(cluster, *arguments) == 2
     assert cluster.nodes[0].commands == []
 

@@ -69,7 +69,7 @@ def test_an_export_that_lacks_items_is_refused(tmp_path, name, body, cause):
     assert cause in str(refused.value).replace(str(tmp_path), "")
 
 
-def test_of_several_exports_none_is_guessed(tmp_path):
+def test_a_folder_with_several_exports_is_refused(tmp_path):
     write_export(tmp_path / "monday")
     write_export(tmp_path / "tuesday")
     with pytest.raises(CallerError, match="2 DynamoDB exports"):

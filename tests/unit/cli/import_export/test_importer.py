@@ -29,7 +29,7 @@ class Cut(Exception):
 
 
 class FakeSink:
-    """Remembers what was put; does to the n-th put what `faults` says."""
+    """Records all puts, and applies to the n-th put the fault in `faults`."""
 
     def __init__(self, faults: dict[int, Exception] | None = None) -> None:
         self.rows: dict[bytes, dict[int, Value]] = {}
@@ -99,7 +99,7 @@ def small_batches_without_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
     cuts=st.lists(st.tuples(st.integers(1, 40), st.booleans()), max_size=3),
 )
 @examples(10)
-def test_cut_anywhere_and_resumed(
+def test_an_import_can_be_interrupted_anywhere_and_resumed(
     tmp_path_factory: pytest.TempPathFactory, count: int, bad: set[int], cuts: list[tuple[int, bool]]
 ) -> None:
     folder = tmp_path_factory.mktemp("import")
@@ -128,10 +128,10 @@ def test_cut_anywhere_and_resumed(
 @pytest.mark.extended
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.booleans()), max_size=20), st.integers(1, 3))
 @examples(25)
-def test_of_rows_with_one_key_the_last_that_is_accepted_stays(
+def test_the_last_accepted_row_of_a_key_wins(
     tmp_path_factory: pytest.TempPathFactory, rows: list[tuple[str, bool]], concurrency: int
 ) -> None:
-    """Against the obvious: one row after the other."""
+    """The reference model imports one row after the other."""
 
     class Picky(FakeSink):
         async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
@@ -164,7 +164,7 @@ def test_an_interrupted_import_of_an_export_repeats_no_sibling(tmp_path: Path) -
     assert [*sink.rows[b"k"].values()] == [Value(b"v", "", 0)]
 
 
-def test_what_has_expired_since_the_export_is_not_stored(tmp_path: Path) -> None:
+def test_values_that_have_expired_since_the_export_are_not_stored(tmp_path: Path) -> None:
     body = write_line(b"gone", [Value(b"v", "", 1_000)]) + write_line(
         b"half", [Value(b"1", "", 1_000), Value(b"2", "", 0)]
     )
@@ -173,7 +173,7 @@ def test_what_has_expired_since_the_export_is_not_stored(tmp_path: Path) -> None
     assert {key: [*held.values()] for key, held in sink.rows.items()} == {b"half": [Value(b"2", "", 0)]}
 
 
-def test_rows_that_the_cluster_refuses_are_reported_and_the_rest_goes_in(tmp_path: Path) -> None:
+def test_rows_that_the_cluster_refuses_are_reported_and_the_rest_is_imported(tmp_path: Path) -> None:
     sink = FakeSink({2: CallerError("a value has at most 5 bytes; this one has 6")})
     run_import(tmp_path, sample(5, set()), sink, concurrency=1)
     assert set(sink.rows) == {b"k0", b"k2", b"k3", b"k4"}
@@ -190,7 +190,7 @@ def test_an_absent_cluster_is_waited_for(tmp_path: Path) -> None:
     assert all(len(found) == 1 for found in sink.operations.values())
 
 
-def test_patience_ends_and_the_journal_is_kept(tmp_path: Path) -> None:
+def test_the_import_gives_up_after_its_patience_and_keeps_the_journal(tmp_path: Path) -> None:
     body = sample(20, {0})
     sink = FakeSink({n: Unavailable("no node answers") for n in range(6, 100_000)})
     with pytest.raises(Unavailable, match="nothing succeeded for 0 s; the last error: no node answers"):
@@ -245,7 +245,7 @@ def test_a_journal_belongs_to_one_file_bucket_key_and_cluster(tmp_path: Path) ->
         open_journal(tmp_path, restart=True, **wanted)
 
 
-def test_a_damaged_journal_is_not_believed(tmp_path: Path) -> None:
+def test_a_damaged_journal_is_refused(tmp_path: Path) -> None:
     open_journal(tmp_path, b"").save()
     path = tmp_path / "journal"
     path.write_bytes(path.read_bytes().replace(b'"offset": 0', b'"offset": 9'))

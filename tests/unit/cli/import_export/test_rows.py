@@ -73,13 +73,13 @@ def test_json_mistakes_are_rejected_with_their_lines_and_the_rest_goes_on() -> N
         assert words in reason
 
 
-def test_a_line_without_end_is_skipped_within_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_endless_line_is_skipped_within_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Rows, "bytes_max", 64)
     text = '{"id": "a"}\n' + '{"id": "' + "x" * 500 + '"}\n{"id": "b"}\n'
     assert summary(read_json(text)) == [(1, "a"), (2, "the row has 64 bytes or more"), (3, "b")]
 
 
-def test_a_byte_order_mark_is_no_part_of_the_first_row() -> None:
+def test_a_byte_order_mark_is_not_part_of_the_first_row() -> None:
     assert summary(read_json(b'\xef\xbb\xbf{"id": "a"}')) == [(1, "a")]
     assert summary(read_csv(b"\xef\xbb\xbfid,x\na,1\n")) == [(2, "a")]
 
@@ -92,7 +92,7 @@ def test_csv_rows_become_objects() -> None:
     assert (second.line, json.loads(second.values[0].data)) == (4, {"id": "b", "name": "Bé"})
 
 
-def test_csv_mistakes_cost_a_row_each() -> None:
+def test_each_csv_mistake_rejects_one_row() -> None:
     text = b'id,name\na,1\nb,"x"y\nc,1,2\nd\n\n\xff,1\n,1\ne,"never closed\nf,1\n'
     found = summary(read_csv(text))
     assert [line for line, _ in found] == [2, 3, 4, 5, 7, 8, 9, 10]
@@ -129,7 +129,7 @@ def test_an_export_is_recognised_and_other_files_need_the_name_of_their_key_fiel
             open_rows(Path("f"), io.BytesIO(text), None)
 
 
-def test_damaged_lines_of_an_export_cost_a_row_each() -> None:
+def test_each_damaged_line_of_an_export_rejects_one_row() -> None:
     good = write_line(b"a", [Value(b"x", "", 0)])
     bad = [
         good[:-9] + b"\n",
@@ -169,7 +169,7 @@ values = st.builds(
     )
 )
 @examples(25)
-def test_what_export_writes_import_reads(exported: list[tuple[bytes, list[Value]]]) -> None:
+def test_import_reads_what_export_writes(exported: list[tuple[bytes, list[Value]]]) -> None:
     body = b"".join(write_line(key, held) for key, held in exported)
     assert body.count(b"\n") == len(exported)
     found = list(open_rows(Path("f"), io.BytesIO(body), None))
@@ -206,7 +206,7 @@ fields = st.text('ab," \n', max_size=6)
 @given(st.lists(st.tuples(st.text("kl", min_size=1, max_size=3), fields), max_size=8))
 @examples(40)
 def test_csv_equals_the_plain_reader_on_clean_files(table: list[tuple[str, str]]) -> None:
-    """The brute-force twin: what the standard reader makes of the whole text."""
+    """The reference is the standard CSV reader on the whole text."""
     written = io.StringIO(newline="")
     csv.writer(written).writerows([("id", "x"), *table])
     found = read_csv(written.getvalue())

@@ -63,7 +63,7 @@ def test_a_row_becomes_an_item(target, name, body, attributes):
     assert json.loads(row.values[0].data) == {**KEY, **attributes}
 
 
-def test_rows_that_are_no_items_are_rejected_one_by_one(target):
+def test_rows_that_are_not_items_are_rejected_one_by_one(target):
     rows = ['{"id": "a"}', '{"id": 1, "n": 1}', '{"id": "a", "n": "x"}', '{"id": "a", "n": 1e999}', "[]", "{"]
     found = added(target(), "f.jsonl", "\n".join([*rows, '{"id": "a", "n": 1}']).encode())
     assert [isinstance(row, Row) for row in found] == [False] * len(rows) + [True]

@@ -1,4 +1,4 @@
-"""`quorate hints`, `quorate status` and `strict`: what people are told about nodes out of reach."""
+"""What `quorate hints`, `quorate status` and `strict` report about unreachable nodes."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def asked(request: pytest.FixtureRequest) -> ScriptedNode:
     return node
 
 
-def test_hints_are_summed_by_home_and_a_silent_node_is_not_counted_as_empty(
+def test_hints_are_summed_by_replica_and_a_silent_node_is_not_counted_as_empty(
     asked: ScriptedNode, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["hints", "--json", "--node", asked.address]) == 0
@@ -77,7 +77,7 @@ def test_hints_are_summed_by_home_and_a_silent_node_is_not_counted_as_empty(
     assert asked.commands == [[b"KV.STATUS"]]
 
 
-def test_hints_as_a_table(asked: ScriptedNode, capfd: pytest.CaptureFixture[str]) -> None:
+def test_hints_are_shown_as_a_table(asked: ScriptedNode, capfd: pytest.CaptureFixture[str]) -> None:
     assert run(["hints", "--node", asked.address]) == 0
     out = capfd.readouterr().out
     rows = [line.split() for line in out.splitlines()]
@@ -87,7 +87,7 @@ def test_hints_as_a_table(asked: ScriptedNode, capfd: pytest.CaptureFixture[str]
     assert "7 hints" in out and "n3 6, n4 1" in out
 
 
-def test_status_tells_the_opinion_of_the_asked_node_with_its_reason(
+def test_status_shows_the_queried_nodes_view_of_its_peers_with_the_reason(
     asked: ScriptedNode, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["status", "--node", asked.address]) == 1
@@ -102,7 +102,7 @@ def test_status_tells_the_opinion_of_the_asked_node_with_its_reason(
     assert "n3 is unreachable: no connection" in out
 
 
-def test_status_tells_of_a_plan_of_lagging_rings_and_of_several_versions(
+def test_status_reports_a_plan_lagging_rings_and_mixed_versions(
     request: pytest.FixtureRequest, capfd: pytest.CaptureFixture[str]
 ) -> None:
     reports = [
@@ -163,5 +163,5 @@ def test_strict_is_a_property_that_can_be_set(
     ("size_bytes", "text"),
     [(0, "0 bytes"), (1023, "1023 bytes"), (1536, "1.5 KiB"), (5 << 20, "5.0 MiB"), (BOUND, "1.0 GiB")],
 )
-def test_sizes(size_bytes: int, text: str) -> None:
+def test_sizes_are_formatted_with_units(size_bytes: int, text: str) -> None:
     assert size_text(size_bytes) == text

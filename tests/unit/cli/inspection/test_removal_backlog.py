@@ -15,5 +15,5 @@ def test_a_backlog_is_shown_with_its_size_and_its_nodes() -> None:
     assert "42,000" in line and "n1, n3" in line
 
 
-def test_a_few_late_keys_are_no_problem() -> None:
+def test_a_few_overdue_keys_are_not_reported_as_a_problem() -> None:
     assert lines(n1=5) == []

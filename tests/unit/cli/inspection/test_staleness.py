@@ -74,11 +74,13 @@ IDLE = {**document(), "ready": False, "reason": "not enough measurements yet (12
         (1.0, 0.003, ">99.7%"),
     ],
 )
-def test_a_share_is_cut_and_never_more_than_was_measured(share: float, resolution: float, text: str) -> None:
+def test_a_share_is_rounded_down_and_never_exceeds_what_was_measured(
+    share: float, resolution: float, text: str
+) -> None:
     assert share_text(share, resolution) == text
 
 
-def test_one_line_says_how_it_is_now() -> None:
+def test_one_line_summarises_the_current_quorums() -> None:
     expected = "n=3 r=1 w=1: 40% of reads fresh at once after the ack, 99.2% within 1 ms, >99.97% within 10 ms"
     assert staleness_text(document()) == expected
     sure = "n=3 r=2 w=2: every read sees every acknowledged write, unless a fallback replaces a replica"
@@ -104,7 +106,7 @@ def node(request: pytest.FixtureRequest) -> ScriptedNode:
     return found
 
 
-def test_every_r_and_w_is_a_row(node: ScriptedNode, capfd: pytest.CaptureFixture[str]) -> None:
+def test_each_combination_of_r_and_w_has_a_row(node: ScriptedNode, capfd: pytest.CaptureFixture[str]) -> None:
     assert run(["staleness", "--node", node.address]) == 0
     out = capfd.readouterr().out
     assert "n2 has timed 12000 writes and 800 reads of others in the last 75 s" in out
@@ -116,7 +118,9 @@ def test_every_r_and_w_is_a_row(node: ScriptedNode, capfd: pytest.CaptureFixture
     assert max(len(line.rstrip()) for line in out.splitlines()) <= 120
 
 
-def test_a_bucket_is_asked_about_and_may_not_be_measured(node: ScriptedNode, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_bucket_can_be_queried_and_may_have_no_measurements(
+    node: ScriptedNode, capfd: pytest.CaptureFixture[str]
+) -> None:
     assert run(["staleness", "carts", "--node", node.address]) == 0
     assert "n=3 r=1 w=1: not enough measurements yet (12 of 1000)" in capfd.readouterr().out
     assert node.commands == [[b"KV.STALENESS", b"carts"]]

@@ -41,7 +41,7 @@ def requests(ok: int, failed: int, p99: float | None) -> dict[str, Any]:
     return {"requests": {"get": results, "put": results}, "latency_ms": {"get": latency, "put": latency}}
 
 
-def test_a_node_by_itself_is_shown_as_it_is() -> None:
+def test_a_node_without_workers_is_shown_unchanged() -> None:
     assert texts("n1", [member("n1", 7401, **requests(5, 1, 0.5))], {"n1": opinion()}, 32) == [
         "n1", "up", "up, 0.5 ms", "50%", "3", "2", "0.5", "0.5", "25.0%", "6", "6", "1 of 10",
         "all within 5 s", "1.7 min", "50/s", "127.0.0.1:7401",
@@ -52,7 +52,7 @@ def test_a_node_by_itself_is_shown_as_it_is() -> None:
     ]  # fmt: skip
 
 
-def test_of_several_workers_shares_are_summed_and_the_worst_counts() -> None:
+def test_workers_shares_are_summed_and_the_worst_value_is_shown() -> None:
     behind = {"all_compared_within_s": 90, "compared": 8, "partitions": 8}
     workers = [
         member("n1.1", 7401, 10, **requests(5, 1, 0.5)),
@@ -82,13 +82,13 @@ def test_a_worker_that_is_gone_is_not_hidden_by_its_siblings() -> None:
     assert found["hints"] == "3", "of those that say anything"
 
 
-def test_hosts_are_lines_unless_each_worker_is_asked_for() -> None:
+def test_each_host_has_one_line_unless_workers_are_requested() -> None:
     members = [member("n1.1", 7401), member("n2", 7402), SILENT, member("n1.3", 7403, host="elsewhere")]
     assert [name for name, _ in hosts_of(members, each=False)] == ["n1", "n2", "n1.3"]
     assert [name for name, _ in hosts_of(members, each=True)] == ["n1.1", "n2", "n1.2", "n1.3"]
 
 
-def test_addresses_in_a_row_are_told_as_one() -> None:
+def test_consecutive_addresses_are_shown_as_a_range() -> None:
     assert addresses_text(["[::1]:7401", "[::1]:7402", "[::1]:7403"]) == "[::1]:7401-7403"
     assert addresses_text(["127.0.0.1:7401"]) == "127.0.0.1:7401"
     assert addresses_text(["a:1", "a:3"]) == "a:1, a:3"

@@ -30,7 +30,7 @@ def terminal(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return answers
 
 
-def test_a_plan_is_shown_and_nothing_done(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_plan_only_shows_the_plan_and_changes_nothing(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
     assert call(cluster, "join", "n4", "--plan-only") == 0
     out = capfd.readouterr().out
     rows = [line.split() for line in out.splitlines()]
@@ -48,7 +48,7 @@ def test_a_plan_is_shown_and_nothing_done(cluster: Cluster, capfd: pytest.Captur
     assert json.loads(capfd.readouterr().out)["id"] == "p1"
 
 
-def test_a_plan_that_could_not_end_is_not_begun(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_plan_that_cannot_finish_is_not_started(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
     cluster.blocked = ["n1: not answering, and this change needs data from it. Start it first"]
     assert call(cluster, "replace", "n1", "--by", "n9", "--yes") == 1
     assert f"nothing was changed. {cluster.blocked[0]}" in capfd.readouterr().err
@@ -69,7 +69,7 @@ def test_a_plan_that_could_not_end_is_not_begun(cluster: Cluster, capfd: pytest.
         (["leave", "--region", "us"], {"kind": "leave", "region": "us", "stopped": False}),
     ],
 )
-def test_changes(cluster: Cluster, arguments: list[str], change: dict[str, Any]) -> None:
+def test_each_command_requests_its_change(cluster: Cluster, arguments: list[str], change: dict[str, Any]) -> None:
     assert call(cluster, *arguments, "--plan-only") == 0
     ((_, body),) = cluster.sent(b"KV.PLAN")
     assert json.loads(body) == change
@@ -91,7 +91,7 @@ def test_with_json_the_last_document_is_all_that_is_printed(
 
 
 @pytest.mark.parametrize("arguments", [["join", "n4"], ["force", "--lost", "n2"], ["join", "n4", "--json"]])
-def test_nobody_to_ask_is_wrong_usage_and_nothing_is_sent(
+def test_a_missing_terminal_for_the_prompt_is_a_usage_error_and_nothing_is_sent(
     cluster: Cluster, capfd: pytest.CaptureFixture[str], arguments: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO())
@@ -100,7 +100,7 @@ def test_nobody_to_ask_is_wrong_usage_and_nothing_is_sent(
     assert not any(node.commands for node in cluster.nodes)
 
 
-def test_without_a_yes_nothing_is_begun(
+def test_nothing_starts_without_confirmation(
     cluster: Cluster, terminal: list[str], capfd: pytest.CaptureFixture[str]
 ) -> None:
     terminal.append("n")
@@ -113,7 +113,7 @@ def test_without_a_yes_nothing_is_begun(
     assert cluster.commits == [b"p1"]
 
 
-def test_a_plan_that_was_taken_back_is_told_from_one_that_was_done(
+def test_an_aborted_plan_is_distinguished_from_a_completed_one(
     cluster: Cluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.after_commit = [under_way(2, "p1"), steady(3)]
@@ -122,7 +122,7 @@ def test_a_plan_that_was_taken_back_is_told_from_one_that_was_done(
     assert "plan p1 was aborted" in capfd.readouterr().err
 
 
-def test_a_change_under_way_is_waited_for(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_command_waits_for_a_change_in_progress(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
     cluster.transfers = [under_way(2, "other"), under_way(3, "other", "read new"), steady(4)]
     cluster.version = 4
     cluster.after_commit = [under_way(5, "p4"), steady(7)]
@@ -133,7 +133,7 @@ def test_a_change_under_way_is_waited_for(cluster: Cluster, capfd: pytest.Captur
     assert cluster.commits == [b"p4"]
 
 
-def test_a_ring_that_changes_before_the_commit_is_planned_for_again(
+def test_the_plan_is_made_again_if_the_ring_changes_before_the_commit(
     cluster: Cluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.after_commit = [under_way(4, "p2"), steady(6)]
@@ -151,8 +151,8 @@ def test_a_ring_that_changes_before_the_commit_is_planned_for_again(
     assert "planning again" in capfd.readouterr().err
 
 
-def test_a_change_that_the_node_goes_by_a_moment_later_is_the_reason_all_the_same(cluster: Cluster) -> None:
-    """Two operators at once: who comes second waits for the first, and then plans anew."""
+def test_a_competing_change_that_the_node_sees_a_moment_later_is_still_reported_as_the_cause(cluster: Cluster) -> None:
+    """Two operators act at once. The second waits for the first, and then plans again."""
     cluster.after_commit = [under_way(4, "p3"), steady(6)]
     cluster.transfers = [steady(1), steady(1), under_way(2, "other"), under_way(2, "other"), steady(3)]
     begin = cluster.commit
@@ -167,7 +167,7 @@ def test_a_change_that_the_node_goes_by_a_moment_later_is_the_reason_all_the_sam
     assert cluster.commits == [b"p1", b"p3"]
 
 
-def test_a_commit_that_is_refused_for_good_ends(
+def test_a_permanently_refused_commit_ends_the_command(
     cluster: Cluster, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(changes, "CHANGE_SEEN_WITHIN_S", 0.0)
@@ -192,7 +192,7 @@ def test_a_refusal_is_not_tried_again(cluster: Cluster, capfd: pytest.CaptureFix
     assert len(cluster.sent(b"KV.PLAN")) == 1
 
 
-def test_an_older_answer_from_another_member_is_no_news(cluster: Cluster) -> None:
+def test_an_older_answer_from_another_member_is_ignored(cluster: Cluster) -> None:
     cluster.after_commit = [
         under_way(2, "p1"),
         steady(1),
@@ -205,7 +205,7 @@ def test_an_older_answer_from_another_member_is_no_news(cluster: Cluster) -> Non
     assert len(cluster.transfers) == 1, "steady before the plan had begun does not end it"
 
 
-def test_an_unknown_outcome_of_the_commit_is_looked_into(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_an_unknown_outcome_of_the_commit_is_investigated(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
     begin = cluster.commit
     cluster.after_commit = [under_way(2, "p1"), steady(4)]
     cluster.commit = lambda command: begin(command) and b"-UNKNOWN no majority in time\r\n"  # type: ignore[method-assign]
@@ -216,7 +216,7 @@ def test_an_unknown_outcome_of_the_commit_is_looked_into(cluster: Cluster, capfd
     assert "no majority in time" in capfd.readouterr().err
 
 
-def test_interrupted_the_plan_goes_on(
+def test_the_plan_continues_after_the_command_is_interrupted(
     cluster: Cluster, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster.after_commit = [under_way(2, "p1")]
@@ -230,7 +230,7 @@ def test_interrupted_the_plan_goes_on(
     assert not cluster.sent(b"KV.ABORT")
 
 
-def test_transfers_tell_who_is_filled_and_what_is_waited_for(
+def test_transfers_shows_which_nodes_are_being_filled_and_what_the_plan_waits_for(
     cluster: Cluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.transfers = [under_way(3, "p1")]
@@ -278,14 +278,14 @@ def test_watching_ends_with_the_plan(cluster: Cluster, capfd: pytest.CaptureFixt
     assert json.loads(capfd.readouterr().out)["plan"] == "p2", "another plan is the end of this one"
 
 
-def test_abort(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_abort_undoes_the_plan(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
     cluster.transfers = [under_way(2, "p1"), steady(3)]
     assert call(cluster, "abort") == 0
     assert "plan p1 was aborted" in capfd.readouterr().out
     assert len(cluster.sent(b"KV.ABORT")) == 1
 
 
-def test_members_and_candidates(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_members_lists_members_and_candidates(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
     assert call(cluster, "members") == 0
     out = capfd.readouterr().out
     assert [line.split()[0] for line in out.splitlines() if "stays" in line] == ["n1", "n2", "n3"]
@@ -299,7 +299,7 @@ def test_members_and_candidates(cluster: Cluster, capfd: pytest.CaptureFixture[s
 @pytest.mark.parametrize(
     ("typed", "code"), [("lost", 0), (CLUSTER_ID[:6], 0), (CLUSTER_ID, 0), ("yes", 1), ("", 1), (CLUSTER_ID[:5], 1)]
 )
-def test_force_wants_a_word_that_is_not_typed_by_habit(
+def test_force_needs_a_confirmation_word_that_is_not_typed_by_habit(
     cluster: Cluster, terminal: list[str], capfd: pytest.CaptureFixture[str], typed: str, code: int
 ) -> None:
     terminal.append(typed)
@@ -313,7 +313,7 @@ def test_force_wants_a_word_that_is_not_typed_by_habit(
     assert ("forced" in out) == (code == 0)
 
 
-def test_a_force_that_would_be_refused_does_not_ask(
+def test_a_force_that_would_be_refused_does_not_prompt(
     cluster: Cluster, terminal: list[str], capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.blocked = ["transactions could remain half-applied"]
@@ -333,7 +333,7 @@ def test_the_remedy_reaches_the_node(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("lost", [["n8"], ["n1", "n2", "n3"]])
-def test_force_names_members_and_leaves_one(
+def test_force_needs_valid_member_names_and_one_survivor(
     cluster: Cluster, capfd: pytest.CaptureFixture[str], lost: list[str]
 ) -> None:
     arguments = [part for name in lost for part in ("--lost", name)]
@@ -366,7 +366,7 @@ def test_the_ring_shows_both_sides(cluster: Cluster, capfd: pytest.CaptureFixtur
     assert "plan p1 is in progress: writes go to the old and new replicas" in out
 
 
-def test_between_two_members_that_cannot_be_reached_the_given_node_is_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_given_node_is_queried_between_two_unreachable_members(monkeypatch: pytest.MonkeyPatch) -> None:
     """As behind port forwarding, where each of them may cost seconds."""
     tried: list[str] = []
 

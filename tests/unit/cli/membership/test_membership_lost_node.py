@@ -1,4 +1,4 @@
-"""join, leave and their kin when the node that was asked dies, against nodes that answer from a script."""
+"""join, leave and related commands survive the death of the contacted node. The nodes answer from a script."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from quorate.cli.membership import changes
 from tests.unit.cli.scripted_cluster import Cluster, call, steady, under_way
 
 
-def test_the_node_that_was_asked_may_go_away(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_contacted_node_may_die(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
     cluster.after_commit = [under_way(2, "p1"), under_way(2, "p1", left=0), under_way(3, "p1", "read new"), steady(4)]
     begun = cluster.commit
 
@@ -26,9 +26,7 @@ def test_the_node_that_was_asked_may_go_away(cluster: Cluster, capfd: pytest.Cap
     assert "done: n1 leaves" in capfd.readouterr().out
 
 
-def test_the_node_that_was_asked_may_go_away_before_the_plan_is_begun(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str]
-) -> None:
+def test_the_contacted_node_may_die_before_the_plan_starts(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
     cluster.after_commit = [under_way(2, "p1"), steady(4)]
     cluster.dies_at = (0, b"KV.PLAN")
     assert call(cluster, "join", "n4", "--yes") == 0
@@ -36,9 +34,7 @@ def test_the_node_that_was_asked_may_go_away_before_the_plan_is_begun(
     assert "done: n4 joins" in capfd.readouterr().out
 
 
-def test_the_node_that_was_asked_may_go_away_while_the_operator_thinks(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_contacted_node_may_die_during_the_prompt(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing was sent to it, so another member is told to begin."""
     cluster.after_commit = [under_way(2, "p1"), steady(4)]
     gone = cluster.nodes[0]
@@ -55,10 +51,10 @@ def test_the_node_that_was_asked_may_go_away_while_the_operator_thinks(
 
 
 @pytest.mark.parametrize(("begun", "others"), [(True, True), (False, True), (False, False)])
-def test_the_node_that_was_asked_may_go_away_with_the_commit(
+def test_the_contacted_node_may_die_during_the_commit(
     cluster: Cluster, capfd: pytest.CaptureFixture[str], begun: bool, others: bool
 ) -> None:
-    """The operator was told that no node answers, and to start a cluster. The others know what has become of it."""
+    """The error must not advise starting a cluster, because the other nodes know the outcome."""
     cluster.dead = set() if others else {1, 2}
     cluster.after_commit = [under_way(2, "p1"), steady(4)]
     commit = cluster.commit
@@ -75,7 +71,7 @@ def test_the_node_that_was_asked_may_go_away_with_the_commit(
     assert "done: n4 joins" in said.out if begun else "the command may have taken effect" in said.err
 
 
-def test_nobody_left_to_look_on_through(
+def test_the_command_reports_when_no_node_is_left_to_follow_the_plan(
     cluster: Cluster, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cluster_link, "PATIENCE_S", 0.0)

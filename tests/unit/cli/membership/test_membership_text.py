@@ -8,7 +8,7 @@ from quorate.cli.membership.transfers import PlanProgress, is_granted, waits_of
 from tests.unit.cli.scripted_cluster import JOIN, under_way
 
 
-def test_progress_in_figures_and_words() -> None:
+def test_progress_is_shown_in_figures_and_words() -> None:
     progress = PlanProgress()
     assert progress.told(under_way(2, "p", left=50), 0.0) == (
         0.75,
@@ -18,7 +18,7 @@ def test_progress_in_figures_and_words() -> None:
     assert progress.told(under_way(3, "p", "read new"), 2.0)[0] == 1.0
 
 
-def test_progress_goes_on_when_a_member_is_done_and_nodes_tell_no_time() -> None:
+def test_progress_continues_when_a_member_is_done_and_nodes_report_no_time() -> None:
     def two(left: int, other_left: int) -> dict[str, Any]:
         document = under_way(2, "p", left=left)
         fields = {"filled": other_left == 0, "partitions": 100 if other_left else 0, "partitions_left": other_left}
@@ -43,7 +43,7 @@ def test_long_lists_of_partitions_are_shortened() -> None:
     assert len(wait) < 120
 
 
-def test_what_was_granted_is_read_from_the_members() -> None:
+def test_the_applied_change_is_read_from_the_members() -> None:
     def members(**sides: str) -> dict[str, Any]:
         return {"members": [{"name": name, "id": name * 2, "side": side, "weight": 2} for name, side in sides.items()]}
 

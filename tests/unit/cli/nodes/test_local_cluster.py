@@ -64,14 +64,14 @@ def test_workers_have_the_ports_of_their_number_and_a_host_of_their_own(tmp_path
     assert plan_cluster(tmp_path).cluster == plan.cluster
 
 
-def test_no_two_ports_of_any_number_of_processes_are_the_same() -> None:
+def test_no_two_processes_share_a_port() -> None:
     for nodes in range(1, NODES_MAX + 1):
         members = _members(nodes, PROCESSES_MAX // nodes, 7400)
         ports = [port for one in members for port in (one.client_address, one.http_address, one.peer_address)]
         assert len(set(ports)) == 3 * len(members)
 
 
-def test_other_workers_than_the_cluster_has_are_refused_and_too_many_are(tmp_path: Path) -> None:
+def test_a_different_or_excessive_number_of_workers_is_refused(tmp_path: Path) -> None:
     plan_on_free_ports(tmp_path / "two", nodes=1, workers=2, partitions=16)
     plan_on_free_ports(tmp_path / "one", nodes=2, partitions=16)
     for path, workers in ((tmp_path / "two", 3), (tmp_path / "two", 1), (tmp_path / "one", 2)):
@@ -104,7 +104,7 @@ def test_the_newest_file_of_the_nodes_is_suggested_for_a_missing_one(tmp_path: P
         _refuse_orphans(tmp_path)
 
 
-def test_no_cluster_is_made_over_nodes_that_lost_theirs(tmp_path: Path) -> None:
+def test_no_cluster_is_created_over_nodes_that_lost_their_cluster_file(tmp_path: Path) -> None:
     """A missing file must not turn members into a new cluster."""
     plan = plan_on_free_ports(tmp_path, nodes=1, partitions=16)
     directory = DataDirectory.open(tmp_path / "n1")
@@ -118,7 +118,7 @@ def test_no_cluster_is_made_over_nodes_that_lost_theirs(tmp_path: Path) -> None:
     assert plan_cluster(tmp_path).cluster == plan.cluster
 
 
-def test_the_directory_of_a_single_node_is_not_taken_for_a_clusters(tmp_path: Path) -> None:
+def test_a_single_nodes_directory_is_not_mistaken_for_a_clusters(tmp_path: Path) -> None:
     directory = DataDirectory.open(tmp_path)
     establish(identify(NodeConfiguration(new_cluster=True), directory), directory)
     directory.close()
@@ -128,7 +128,7 @@ def test_the_directory_of_a_single_node_is_not_taken_for_a_clusters(tmp_path: Pa
         (tmp_path / "cluster.json").unlink(missing_ok=True)
 
 
-def test_the_directory_of_a_cluster_is_not_taken_for_a_nodes(tmp_path: Path) -> None:
+def test_a_clusters_directory_is_not_mistaken_for_a_nodes(tmp_path: Path) -> None:
     plan = plan_on_free_ports(tmp_path, nodes=2, partitions=16)
     for name in ("n1", "n2"):
         directory = DataDirectory.open(tmp_path / name)

@@ -34,14 +34,14 @@ def made() -> Iterator[list[WorkerHost]]:
 
 
 def listens() -> dict[str, str]:
-    """Ports of which the next ones are most likely free as well."""
+    """Return ports whose successors are most likely free as well."""
     ports = free_ports(30)
     return {"client_listen": f"127.0.0.1:{ports[0]}", "http_listen": f"127.0.0.1:{ports[10]}",
             "peer_listen": f"127.0.0.1:{ports[20]}"}  # fmt: skip
 
 
 def host_in(path: Path, made: list[WorkerHost], **flags: Any) -> WorkerHost:
-    """A host that was prepared as `quorate start` does it with these flags; whoever held the directory lets it go."""
+    """Prepare a host as `quorate start` does with these flags, after releasing the directory."""
     for host in made:
         host.directory.close()
     configuration = load_configuration(None, {"data": str(path), **flags})
@@ -111,7 +111,7 @@ def test_a_host_is_resumed_with_the_workers_that_it_has(tmp_path: Path, made: li
         host_in(tmp_path, made, new_cluster=True)
 
 
-def test_a_start_that_ended_before_there_was_a_cluster_makes_it_when_repeated(
+def test_a_start_that_ended_before_creating_the_cluster_creates_it_when_repeated(
     tmp_path: Path, made: list[WorkerHost]
 ) -> None:
     host_in(tmp_path, made, workers=2, new_cluster=True, **listens())
@@ -121,7 +121,7 @@ def test_a_start_that_ended_before_there_was_a_cluster_makes_it_when_repeated(
     assert read_cluster_file(tmp_path / "cluster.json") is not None
 
 
-def test_workers_that_join_are_new_each_on_its_own_ports(tmp_path: Path, made: list[WorkerHost]) -> None:
+def test_each_joining_worker_is_a_new_node_with_its_own_ports(tmp_path: Path, made: list[WorkerHost]) -> None:
     flags = {"name": "n4", "workers": 2, "join": JOIN, "secret": "s" * 16, "zone": "z", **listens()}
     host = host_in(tmp_path, made, **flags)
     assert not (tmp_path / "cluster.json").exists()
@@ -151,8 +151,8 @@ def test_workers_found_a_cluster_with_those_of_other_hosts(tmp_path: Path, made:
     assert port(second["--client-listen"]) == port(here["client_listen"]) + 1
 
 
-def test_a_worker_whose_directory_is_lost_is_the_member_that_it_was(tmp_path: Path, made: list[WorkerHost]) -> None:
-    """It neither makes a cluster of its own nor asks to be somebody new, whatever the command says."""
+def test_a_worker_whose_directory_is_lost_returns_as_the_same_member(tmp_path: Path, made: list[WorkerHost]) -> None:
+    """The worker neither creates its own cluster nor asks to join as a new node, whatever the flags are."""
     flags = {"name": "n4", "workers": 2, **listens()}
     host = host_in(tmp_path, made, **flags, new_cluster=True)
     for index in (1, 2):
@@ -173,7 +173,7 @@ def test_a_lost_worker_starts_from_the_newest_cluster_file(tmp_path: Path, made:
     assert options(host_in(tmp_path, made, **flags), 2)["--cluster"] == str(sibling)
 
 
-def test_a_worker_that_nobody_knows_makes_no_cluster_of_its_own(tmp_path: Path, made: list[WorkerHost]) -> None:
+def test_an_unknown_worker_does_not_create_its_own_cluster(tmp_path: Path, made: list[WorkerHost]) -> None:
     flags = {"name": "n4", "workers": 2, "join": JOIN, "secret": "s" * 16, **listens()}
     host_in(tmp_path, made, **flags)
     waiting = DataDirectory.open(tmp_path / "n4.1")
@@ -183,7 +183,7 @@ def test_a_worker_that_nobody_knows_makes_no_cluster_of_its_own(tmp_path: Path, 
         host_in(tmp_path, made).specs()
 
 
-def test_directories_of_others_are_refused(tmp_path: Path, made: list[WorkerHost]) -> None:
+def test_directories_of_other_hosts_or_nodes_are_refused(tmp_path: Path, made: list[WorkerHost]) -> None:
     plan = plan_on_free_ports(tmp_path / "up", nodes=1, partitions=16)
     with pytest.raises(StartupError, match=r"holds a whole cluster .* `quorate up` starts it"):
         host_in(tmp_path / "up", made, workers=2)
@@ -211,7 +211,7 @@ def test_directories_of_others_are_refused(tmp_path: Path, made: list[WorkerHost
         ({"workers": WORKERS_MAX + 1}, "a host has from 1 to 64 workers; got 65"),
     ],
 )  # fmt: skip
-def test_what_cannot_be_is_refused_before_anything_is_made(
+def test_invalid_options_are_refused_before_anything_is_created(
     tmp_path: Path, made: list[WorkerHost], flags: dict[str, Any], words: str
 ) -> None:
     with pytest.raises(StartupError, match=words):

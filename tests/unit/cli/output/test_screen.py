@@ -77,7 +77,7 @@ DOCUMENTS: dict[bytes, dict[str, Any]] = {
 
 @pytest.fixture
 def show(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Iterator[Callable[..., str]]:
-    """Runs a command on a screen of some width (None: into a file), and gives what it printed."""
+    """Run a command on a screen of some width (None: into a file), and return its output."""
 
     def answer(command: list[bytes]) -> bytes:
         body = json.dumps(DOCUMENTS[command[0]]).encode()
@@ -158,7 +158,7 @@ def test_wide_windows_show_more_and_files_and_programs_get_everything(show: Call
         ([], ""),
     ],
 )
-def test_the_common_end_of_names(names: list[str], end: str) -> None:
+def test_the_common_suffix_of_names_is_found(names: list[str], end: str) -> None:
     assert common_end(names) == end
 
 

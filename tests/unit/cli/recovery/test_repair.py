@@ -64,7 +64,7 @@ def test_each_node_is_asked_until_its_pass_has_ended(
     assert found["nodes"]["n1"]["peers"]["n2"]["compared"] == 8
 
 
-def test_the_result_as_a_table(node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_result_is_shown_as_a_table(node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]) -> None:
     scripted = node(document_of("done"))
     assert run(["repair", "--node", scripted.address]) == 0
     assert scripted.commands[1] == [b"KV.REPAIR", b"START"]
@@ -75,7 +75,7 @@ def test_the_result_as_a_table(node: Callable[..., ScriptedNode], capfd: pytest.
     assert "not everything" not in out
 
 
-def test_a_node_out_of_reach_is_named_and_the_others_are_still_repaired(
+def test_an_unreachable_node_is_named_and_the_others_are_still_repaired(
     node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]
 ) -> None:
     scripted = node(document_of("done"), "127.0.0.1:1")
@@ -102,7 +102,7 @@ def test_a_node_out_of_reach_is_named_and_the_others_are_still_repaired(
         ),
     ],
 )
-def test_a_pass_that_was_not_whole_says_why(
+def test_an_incomplete_pass_reports_why(
     node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str], end: dict[str, Any], code: int, said: str
 ) -> None:
     assert run(["repair", "--node", node(end).address]) == code

@@ -58,7 +58,7 @@ def settings(cluster: Cluster) -> Any:
     return cluster.table.defaults, cluster.table.buckets
 
 
-def test_an_empty_cluster_gets_all(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_an_empty_cluster_gets_all_properties(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
     restore(cluster, True)
     assert settings(cluster) == (TABLE.defaults, TABLE.buckets)
     restore(cluster, False)
@@ -108,7 +108,7 @@ def test_a_replace_shortens_lifetimes_only_after_the_swap(cluster: Cluster) -> N
     assert cluster.table.buckets == table.buckets
 
 
-def test_a_bucket_under_another_name(cluster: Cluster) -> None:
+def test_a_bucket_restored_under_another_name_gets_its_properties(cluster: Cluster) -> None:
     restore(cluster, False, b"pay", b"before")
     assert settings(cluster) == (BucketSettings(), {b"before": TABLE.buckets[b"pay"]})
     restore(cluster, True, b"my carts", b"before")

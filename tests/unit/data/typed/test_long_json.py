@@ -30,7 +30,7 @@ def outcome(decode: Any, data: bytes) -> Any:
 @pytest.mark.extended
 @examples(30)
 @given(documents, st.sampled_from([None, 1]), st.integers(0, 30), st.sampled_from([b"", b",", b"]", b'"', b":", b" 1"]))
-def test_valid_and_damaged_text_is_read_as_by_json(document: Any, indent: int | None, at: int, damage: bytes):
+def test_valid_and_damaged_text_is_parsed_as_json_parses_it(document: Any, indent: int | None, at: int, damage: bytes):
     data = json.dumps(document, indent=indent).encode()
     with patch.object(long_json, "_SHORT_BYTES", 0):
         assert json.loads(finished(long_json.encoded(document))) == document

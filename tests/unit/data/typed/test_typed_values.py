@@ -40,7 +40,7 @@ def put_of(media_type: str, value: bytes, ttl_ms: int = -1) -> PutRequest:
 
 @examples(30)
 @given(st.sampled_from([HASH, SET, SORTED_SET]), st.data())
-def test_what_was_read_can_be_written(kind: bytes, data: st.DataObject) -> None:
+def test_a_value_that_was_read_can_be_written_back(kind: bytes, data: st.DataObject) -> None:
     found = data.draw(st.dictionaries(st.binary(), VALUES[kind], min_size=1, max_size=5))
     result = result_of(kind, found)
     (sibling,) = siblings_of(result)
@@ -62,13 +62,13 @@ def test_a_hyperloglog_can_be_written_again() -> None:
 
 
 @pytest.mark.parametrize("registers", [b"", bytes(REGISTERS - 1), bytes(REGISTERS * 100), b"\xff" * REGISTERS])
-def test_what_is_no_hyperloglog_is_refused(registers: bytes) -> None:
+def test_an_invalid_hyperloglog_is_refused(registers: bytes) -> None:
     document = {"registers": b64encode(compress(registers)).decode()}
     with pytest.raises(CallerError, match="exactly as it was read"):
         put_of(MEDIA_TYPES[HYPERLOGLOG], msgspec.json.encode(document))
 
 
-def test_a_lifetime_goes_with_it() -> None:
+def test_a_typed_value_keeps_its_ttl() -> None:
     hash_type = MEDIA_TYPES[HASH]
     assert put_of(hash_type, b'{"a":1}', ttl_ms=500).changes[1:] == (
         Change(ASSIGN, HASH + b"a", b"1"),
@@ -98,7 +98,7 @@ def test_a_lifetime_goes_with_it() -> None:
         (SORTED_SET, b"[" * 100_000),
     ],
 )
-def test_what_is_no_typed_value_is_refused(kind: bytes, value: bytes) -> None:
+def test_an_invalid_typed_value_is_refused(kind: bytes, value: bytes) -> None:
     with pytest.raises(CallerError):
         put_of(MEDIA_TYPES[kind], value)
 
@@ -129,7 +129,7 @@ def test_a_map_stores_text_and_numbers_as_redis_clients_expect_them() -> None:
         _stored(None, b"red")
 
 
-def test_the_json_of_a_hash_is_for_people() -> None:
+def test_the_json_of_a_hash_is_readable() -> None:
     (sibling,) = siblings_of(result_of(HASH, {b"name": "Jürgen".encode(), b"visits": b"3"}))
     assert msgspec.json.decode(sibling.value) == {"name": "Jürgen", "visits": "3"}
 

@@ -31,7 +31,7 @@ def suspect(detector: FailureDetector, peer: int, now_ms: float = 1_000.0) -> No
     assert peer in detector.suspects
 
 
-def test_suspicion_needs_evidence_and_says_why() -> None:
+def test_suspicion_needs_evidence_and_reports_its_reason() -> None:
     detector = detector_with(2)
     for _ in range(int(FAILURES_MIN) - 1):
         detector.on_timeout(2, 100.0, 1_000.0)
@@ -52,7 +52,7 @@ def test_a_busy_peer_that_fails_now_and_then_is_not_suspected() -> None:
     assert detector.suspects, "more fail than succeed"
 
 
-def test_one_answer_in_time_clears_and_a_slow_one_does_not() -> None:
+def test_one_timely_answer_clears_suspicion_and_a_slow_one_does_not() -> None:
     detector = detector_with(2)
     detector.on_answer(2, 1.0)
     suspect(detector, 2)
@@ -90,7 +90,7 @@ def test_observations_fade() -> None:
     assert not detector.suspects, "two failures long ago and two now are not three"
 
 
-def test_a_node_that_stood_still_blames_nobody_for_what_was_in_flight() -> None:
+def test_a_stalled_node_does_not_blame_peers_for_requests_in_flight() -> None:
     detector = detector_with(2)
     detector.on_own_stall(5_000.0)
     for _ in range(10):
@@ -127,7 +127,7 @@ def test_a_connection_that_ends_or_begins_ends_the_suspicion() -> None:
     assert detector.view(9, 0.0).state == "down", "of a peer that never was there nothing is known"
 
 
-def test_slow_is_told_by_comparison_and_load_on_all_makes_nobody_slow() -> None:
+def test_slowness_is_relative_so_load_on_all_peers_marks_none_as_slow() -> None:
     detector = detector_with(2, 3, 4)
     detector.on_answer(4, 1.0)
     for _ in range(200):
@@ -161,7 +161,7 @@ def test_a_slow_peer_is_avoided_by_reads_and_used_again_when_it_recovers() -> No
     assert not cluster.nodes[1].peers.detector.slow, "probes noticed it without traffic"
 
 
-def test_a_peer_that_falls_silent_is_suspected_soon_avoided_and_welcomed_back() -> None:
+def test_a_silent_peer_is_soon_suspected_and_avoided_and_is_used_again_when_it_answers() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     coordinator, victim = write_replicas[0], write_replicas[1]
@@ -181,7 +181,7 @@ def test_a_peer_that_falls_silent_is_suspected_soon_avoided_and_welcomed_back() 
     assert cluster.values(victim, b"k", r=1) == [b"v2"], "and what it missed came to it"
 
 
-def test_one_silent_request_is_one_observation_and_late_helpers_are_not_blamed_for_its_age() -> None:
+def test_one_unanswered_request_counts_once_and_peers_asked_later_are_not_blamed_for_its_age() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(b"k")
     coordinator = write_replicas[0]
@@ -200,7 +200,7 @@ def _get(key: bytes) -> object:
     return GetRequest(b"b", key)
 
 
-def test_a_node_that_was_stopped_blames_nobody_when_it_goes_on() -> None:
+def test_a_paused_node_blames_no_peer_when_it_resumes() -> None:
     cluster = SmallCluster()
     replies: list[object] = []
     from quorate.values.requests import PutRequest
@@ -217,7 +217,7 @@ def test_a_node_that_was_stopped_blames_nobody_when_it_goes_on() -> None:
     assert all(detector.view(member, world.now_ms).failures == 0 for member in (2, 3))
 
 
-def test_the_wheel_reports_a_stall_before_it_reminds_anybody() -> None:
+def test_the_timer_wheel_reports_a_stall_before_it_fires_reminders() -> None:
     """The request timer fires long before the next tick of `Health`."""
     world = World()
     ports = Ports(world)

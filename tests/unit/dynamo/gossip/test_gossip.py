@@ -33,7 +33,7 @@ PAIR = members(1, 2)
 
 
 def tell(gossip: Gossip, *states: MemberState) -> None:
-    """Let `gossip` hear these states."""
+    """Deliver these states to `gossip`."""
     gossip.receive(GossipStates(RING, [encode_state(state) for state in states], []))
 
 
@@ -44,7 +44,7 @@ def said(number: int, generation: int, sequence: int = 0, software: str = "0.1.0
 # --- one conversation ---
 
 
-def test_both_sides_of_a_conversation_learn() -> None:
+def test_both_sides_of_an_exchange_learn_new_states() -> None:
     cluster = GossipCluster(2)
     syn = GossipSyn(RING, cluster.nodes[1].table.sums)
     assert cluster.converse(1, 2, syn) == 4
@@ -62,21 +62,21 @@ def test_equal_tables_end_with_the_syn() -> None:
     assert begun is not None and cluster.converse(1, *begun) == 1
 
 
-def test_what_is_announced_again_is_no_change() -> None:
+def test_announcing_the_same_state_again_changes_nothing() -> None:
     gossip = node(1, PAIR)
     assert not gossip.announce(gossip.own.facts)
     assert gossip.announce(replace(gossip.own.facts, bootstrapped=(0, 4)))
     assert (gossip.own.generation, gossip.own.sequence) == (1_000, 1)
 
 
-def test_a_change_is_told_once() -> None:
+def test_a_change_is_reported_once() -> None:
     gossip = node(1, PAIR)
     message = GossipStates(RING, [encode_state(said(2, 5))], [])
     assert gossip.receive(message).changed == (2,)
     assert gossip.receive(message).changed == ()
 
 
-def test_nobody_is_talked_to_who_is_down_and_a_lone_node_talks_to_nobody() -> None:
+def test_gossip_skips_nodes_that_are_down_and_a_lone_node_sends_nothing() -> None:
     cluster = GossipCluster(3)
     picked = {begun[0] for _ in range(50) if (begun := cluster.nodes[1].round(cluster.rng, down={3})) is not None}
     assert picked == {2}
@@ -202,7 +202,7 @@ def test_generations_rise_whatever_the_clock_says(previous: int, wall_ms: int, g
     assert next_generation(previous, wall_ms) == generation
 
 
-def test_a_wiped_node_with_its_clock_back_goes_above_its_earlier_incarnation() -> None:
+def test_a_wiped_node_with_an_earlier_clock_overtakes_its_earlier_incarnation() -> None:
     cluster = GossipCluster(3)
     old = cluster.nodes[1]
     old.announce(replace(old.own.facts, bootstrapped=(0, 9)))
@@ -214,7 +214,7 @@ def test_a_wiped_node_with_its_clock_back_goes_above_its_earlier_incarnation() -
     assert state is not None and state.facts.bootstrapped == (0, 0), "nobody believes the earlier incarnation any more"
 
 
-def test_who_hears_an_earlier_incarnation_answers_with_the_present_one_at_once() -> None:
+def test_a_node_that_hears_of_its_earlier_incarnation_replies_with_the_current_one() -> None:
     gossip = node(1, PAIR)
     heard = gossip.receive(GossipStates(RING, [encode_state(said(1, 1_000, 6))], []))
     assert heard.refuted and heard.changed == ()
@@ -241,13 +241,13 @@ def test_another_state_of_the_same_version_is_refuted_or_settled_the_same_way_ev
     assert node(1, PAIR).receive(GossipStates(RING, [encode_state(said(1, 1_000, software="0.1.1"))], [])).refuted
 
 
-def test_an_generation_that_nothing_is_above_does_no_harm() -> None:
+def test_the_highest_possible_generation_does_no_harm() -> None:
     gossip = node(1, PAIR)
     heard = gossip.receive(GossipStates(RING, [encode_state(said(1, GENERATION_MAX, SEQUENCE_MAX))], []))
     assert not heard.refuted and gossip.own.generation == 1_000
 
 
-def test_the_sequence_runs_over_into_the_next_generation() -> None:
+def test_the_sequence_overflows_into_the_next_generation() -> None:
     gossip = node(1, PAIR)
     gossip.own = replace(gossip.own, sequence=SEQUENCE_MAX)
     assert gossip.announce(replace(gossip.own.facts, leaving=True))
@@ -277,7 +277,7 @@ def test_a_removed_member_is_dropped_with_the_ring_and_does_not_come_back() -> N
     assert late.converse(1, 2, GossipSyn((0, 2), late.nodes[1].table.sums)) == 1, "nothing of it is left in the sums"
 
 
-def test_states_of_strangers_are_not_taken_in() -> None:
+def test_states_of_non_members_are_ignored() -> None:
     gossip = node(1, PAIR)
     impostor = MemberState(2, uuid(77), 99, 0, facts(2))
     heard = gossip.receive(GossipStates(RING, [encode_state(said(3, 5)), encode_state(impostor)], []))
@@ -312,7 +312,7 @@ def test_a_joiner_is_heard_once_the_ring_holds_it() -> None:
     cluster.rounds_until(lambda gossip: gossip.ring == (0, 2) and gossip.table.state(4) == cluster.nodes[4].own)
 
 
-def test_equal_tables_still_tell_of_a_newer_ring() -> None:
+def test_equal_tables_still_announce_a_newer_ring() -> None:
     ahead, behind = node(1, PAIR), node(2, PAIR)
     tell(ahead, behind.own)
     tell(behind, ahead.own)
@@ -327,7 +327,7 @@ def test_equal_tables_still_tell_of_a_newer_ring() -> None:
 # --- what comes from outside ---
 
 
-def test_an_older_program_relays_what_it_does_not_know() -> None:
+def test_an_older_version_relays_fields_that_it_does_not_know() -> None:
     """Rolling upgrade: a state with fields of a newer wire version keeps them, and its hash, on its way."""
     everyone = members(1, 2, 3)
     relay, end = node(1, everyone), node(2, everyone)
@@ -360,7 +360,7 @@ def test_messages_longer_than_any_node_sends_are_refused(message: GossipSyn | Go
         node(1, PAIR).receive(message)
 
 
-def test_malformed_states_are_passed_over_and_the_others_taken() -> None:
+def test_malformed_states_are_skipped_and_the_others_accepted() -> None:
     gossip = node(1, PAIR)
     good = encode_state(said(2, 5))
     negative = msgspec.msgpack.encode([2, uuid(2), -1, 0, []])
@@ -369,7 +369,7 @@ def test_malformed_states_are_passed_over_and_the_others_taken() -> None:
     assert (heard.changed, heard.ignored) == ((2,), 5)
 
 
-def test_a_node_says_nothing_that_its_peers_would_not_take() -> None:
+def test_a_node_sends_no_state_that_its_peers_would_refuse() -> None:
     gossip = node(1, PAIR)
     too_long = replace(gossip.own.facts, peer_address="x" * 300 + ":1")
     many_bytes = replace(gossip.own.facts, **{f"{port}_address": "€" * 250 for port in ("peer", "client", "http")})

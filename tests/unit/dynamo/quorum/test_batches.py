@@ -106,7 +106,7 @@ def test_the_requests_of_a_turn_share_their_messages() -> None:
     assert (sum(measures.put_latency.counts), sum(measures.get_latency.counts)) == (8, 9)
 
 
-def test_turns_go_round_the_replicas() -> None:
+def test_successive_batches_rotate_among_the_replicas() -> None:
     cluster = stocked()
     asked = set()
     for _ in range(2):
@@ -133,7 +133,7 @@ def test_a_batch_is_bounded() -> None:
     assert (kinds(cluster)[ReadBatch], kinds(cluster)[Read]) == (2, 1)
 
 
-def test_a_key_that_the_coordinator_has_missed_leaves_the_batch_alone() -> None:
+def test_only_a_key_that_the_coordinator_has_missed_leaves_the_batch() -> None:
     cluster = stocked()
     transmit = cluster.transmit
 
@@ -174,7 +174,7 @@ def test_two_puts_of_a_key_arrive_in_order() -> None:
     assert values(run(cluster, gets(KEYS[:2]))) == [[b"last" + key] for key in KEYS[:2]]
 
 
-def test_a_put_that_begins_in_a_commit_leaves_only_after_its_own() -> None:
+def test_a_put_that_begins_during_a_commit_is_sent_only_after_its_own_commit() -> None:
     cluster = SmallCluster(options=ALWAYS)
     transmit = cluster.transmit
     stored: list[bool] = []
@@ -203,7 +203,7 @@ TROUBLES: dict[str, Callable[[SmallCluster, int], object]] = {
 @pytest.mark.parametrize("trouble", TROUBLES)
 @pytest.mark.parametrize("number", [2, 3])
 @pytest.mark.parametrize("sent", [False, True])
-def test_one_failing_replica_costs_no_request_and_gets_hints(trouble: str, number: int, sent: bool) -> None:
+def test_one_failing_replica_fails_no_request_and_gets_hints(trouble: str, number: int, sent: bool) -> None:
     cluster = stocked()
     replies = start(cluster, [*gets(KEYS[:4]), *puts(b"new", KEYS[4:])])
     if sent:
@@ -234,14 +234,14 @@ def test_late_replies_to_a_batch_still_count() -> None:
     assert not kinds(cluster)[Read] and not cluster.hints()
 
 
-def test_nothing_leaves_if_the_own_commit_fails() -> None:
+def test_nothing_is_sent_if_the_local_commit_fails() -> None:
     cluster = stocked()
     fail_writes(cluster, 1)
     assert all(isinstance(result, Failure) for result in run(cluster, puts(b"new")))
     assert not kinds(cluster)[WriteBatch] and not kinds(cluster)[Write]
 
 
-def test_a_reply_that_raises_holds_up_no_other() -> None:
+def test_a_reply_callback_that_raises_does_not_block_others() -> None:
     cluster = stocked()
 
     def fail(result: object) -> None:

@@ -1,4 +1,4 @@
-"""A node that holds no replica takes a write itself when the replicas are connected and silent, if that is safe.
+"""A node that is not a replica stores a write itself if the replicas are connected but silent, and if that is safe.
 
 So it is in the first second of a partition: packets are lost without a word, and nobody has noticed yet.
 """
@@ -16,7 +16,7 @@ KEY = b"k"
 
 @pytest.fixture
 def silent() -> SmallCluster:
-    """A cluster whose homes of KEY are connected and never answer."""
+    """Return a cluster whose replicas of KEY are connected but never answer."""
     cluster = SmallCluster(5)
     cluster.muted = set(cluster.preference_list(KEY)[0])
     return cluster
@@ -28,7 +28,7 @@ def outsider(cluster: SmallCluster) -> int:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("w", [1, 2])
-def test_a_write_that_may_be_repeated_is_taken_by_fallbacks(silent: SmallCluster, w: int) -> None:
+def test_a_repeatable_write_goes_to_fallbacks(silent: SmallCluster, w: int) -> None:
     node = outsider(silent)
     assert isinstance(silent.put(node, KEY, b"v", operation=7, w=w), PutResult)
     silent.muted = set()
@@ -40,14 +40,14 @@ def test_a_write_that_may_be_repeated_is_taken_by_fallbacks(silent: SmallCluster
 
 
 @pytest.mark.parametrize("more", [{}, {"operation": 7, "strict": True}])
-def test_a_write_that_must_not_be_repeated_is_not(silent: SmallCluster, more: dict[str, int]) -> None:
+def test_an_unrepeatable_write_does_not_go_to_fallbacks(silent: SmallCluster, more: dict[str, int]) -> None:
     result = silent.put(outsider(silent), KEY, b"v", w=1, **more)
     assert isinstance(result, Failure)
     assert result.kind == "unknown"
     assert silent.hints() == {}
 
 
-def test_what_may_have_been_done_elsewhere_never_becomes_not_done() -> None:
+def test_a_write_that_may_have_been_done_elsewhere_is_never_reported_as_not_done() -> None:
     """The fallback can be refused too, and its refusal says nothing of the node that fell silent."""
     cluster = SmallCluster(5)
     write_replicas, (node, other) = cluster.preference_list(KEY)
@@ -66,5 +66,5 @@ def test_what_may_have_been_done_elsewhere_never_becomes_not_done() -> None:
 
 
 def test_a_read_waits_for_replicas(silent: SmallCluster) -> None:
-    """Nothing that a fallback does not hold is proof of absence."""
+    """A key that a fallback lacks is not proven absent."""
     assert not isinstance(silent.get(outsider(silent), KEY), GetResult)

@@ -17,7 +17,7 @@ LATE_MS = 2 * TICK_MS + 1
 
 
 def started(cluster: SmallCluster, timeout_ms: int = 1_000, r: int = 2) -> list[object]:
-    """A get at node 1 of peers that are late and not silent (for these see `test_silence`); gives its replies."""
+    """Start a get at node 1, whose peers are late but not silent (see `test_silence`). Returns its replies."""
     cluster.talking = set(cluster.nodes)
     replies: list[object] = []
     cluster.world.run(50)
@@ -30,7 +30,7 @@ def asked(cluster: SmallCluster) -> list[int]:
     return [target for _, target, message in cluster.sent if isinstance(message, Read | HintedRead)]
 
 
-def test_a_hedge_leaves_after_the_95th_percentile_and_the_first_answers_count() -> None:
+def test_a_hedge_is_sent_after_the_95th_percentile_and_the_first_answers_count() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     cluster.nodes[1].load.read_latency.estimate_ms = 30.0
@@ -77,7 +77,7 @@ def test_without_any_token_the_read_waits_for_its_deadline() -> None:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("timeout_ms", [1, 5, 15, 99, 100, 101, 150, 200, 333, 1_000])
-def test_deadlines_are_exact_to_the_wheel_and_never_early(timeout_ms: int) -> None:
+def test_deadlines_are_exact_to_the_timer_wheel_and_never_early(timeout_ms: int) -> None:
     cluster = SmallCluster()
     cluster.muted = {2, 3}
     replies = started(cluster, timeout_ms)
@@ -90,7 +90,7 @@ def test_deadlines_are_exact_to_the_wheel_and_never_early(timeout_ms: int) -> No
     assert cluster.nodes[1].load.in_flight == 0
 
 
-def test_with_nobody_left_to_ask_it_sends_no_more_and_keeps_the_deadline() -> None:
+def test_with_no_replica_left_to_ask_a_read_sends_no_more_and_keeps_its_deadline() -> None:
     cluster = SmallCluster()
     cluster.muted = {2, 3}
     replies = started(cluster, 950, r=3)
@@ -100,7 +100,7 @@ def test_with_nobody_left_to_ask_it_sends_no_more_and_keeps_the_deadline() -> No
     assert isinstance(replies[0], Failure)
 
 
-def test_one_reserve_after_the_other_is_asked_each_at_its_reminder() -> None:
+def test_each_spare_replica_is_asked_at_its_own_reminder() -> None:
     cluster = SmallCluster(size=6)
     cluster.talking = set(cluster.nodes)
     write_replicas, _ = cluster.preference_list(b"k")
@@ -133,7 +133,7 @@ def test_a_replica_that_does_not_answer_is_noticed_though_hedges_answer_for_it()
 
 
 @pytest.mark.extended
-def test_hedges_of_a_storm_stay_within_a_twentieth_and_all_extra_within_a_tenth() -> None:
+def test_under_heavy_load_hedges_stay_within_5_percent_and_all_extra_requests_within_10() -> None:
     """Speculative retries must not feed on themselves. Every message counts."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
@@ -156,7 +156,7 @@ def test_hedges_of_a_storm_stay_within_a_twentieth_and_all_extra_within_a_tenth(
     assert not node.peers.requests.pending
 
 
-def test_reads_go_round_the_replicas() -> None:
+def test_reads_rotate_among_the_replicas() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     cluster.world.run(50)

@@ -310,7 +310,9 @@ def test_one_replica_is_enough_for_a_put_with_a_lifetime() -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", WRITABLE)
 @pytest.mark.parametrize("at_replica", [False, True])
-def test_a_repeat_that_is_cut_off_from_its_first_attempt_is_unknown(conflicts: str, at_replica: bool) -> None:
+def test_a_retry_that_is_cut_off_from_its_first_attempt_has_an_unknown_outcome(
+    conflicts: str, at_replica: bool
+) -> None:
     cluster = OutcomeCluster(6, conflicts)
     first, second, last = cluster.replicas
     cluster.stop(last)
@@ -386,7 +388,7 @@ def test_fallbacks_accept_a_retry_within_the_call_of_either_client(mark: str) ->
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", WRITABLE)
 @pytest.mark.parametrize("reachable", [0, 1, 2])
-def test_a_write_with_an_id_succeeds_before_anyone_has_noticed_a_partition(conflicts: str, reachable: int) -> None:
+def test_a_write_with_an_id_succeeds_before_a_partition_is_detected(conflicts: str, reachable: int) -> None:
     cluster = OutcomeCluster(5, conflicts)
     cluster.deaf = set(cluster.replicas) - {cluster.replicas[reachable]}
     assert not isinstance(cluster.do(cluster.others[0], "KV.PUT b:k v W 2 OP 7"), Exception)
@@ -470,7 +472,7 @@ def test_a_write_that_only_its_dead_coordinator_holds_is_unknown_and_counts_once
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("after_ms", [10, 11, 12, 13])
-def test_a_coordinator_that_stops_in_order_leaves_no_write_unknown(after_ms: int) -> None:
+def test_a_coordinator_that_stops_cleanly_leaves_no_outcome_unknown(after_ms: int) -> None:
     cluster = OutcomeCluster(4, "siblings")
     first, second, _ = cluster.replicas
     replies: list[PutResult | Failure] = []

@@ -18,8 +18,8 @@ KEY = b"k"
 
 
 @pytest.mark.parametrize("isolated", [False, True])
-def test_a_commit_after_the_deadline_spreads_the_whole_record(isolated: bool) -> None:
-    """`isolated`: no fallback is in reach either, so hints for some homes are the coordinator's from the start."""
+def test_a_commit_after_the_deadline_replicates_the_whole_record(isolated: bool) -> None:
+    """With `isolated`, no fallback is reachable either, so the coordinator keeps some hints itself from the start."""
     cluster = SmallCluster(5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     first = cluster.put(write_replicas[0], KEY, b"old", w=3)
@@ -42,7 +42,7 @@ def test_a_commit_after_the_deadline_spreads_the_whole_record(isolated: bool) ->
     assert cluster.hints() == {}
 
 
-def test_a_replica_takes_no_empty_record() -> None:
+def test_a_replica_refuses_an_empty_record() -> None:
     cluster = SmallCluster(5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     assert isinstance(cluster.put(write_replicas[0], KEY, b"v", w=3), PutResult)

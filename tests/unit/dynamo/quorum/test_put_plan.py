@@ -1,5 +1,6 @@
-"""Who is sent a put: substitution clockwise, homes without a fallback, strictness, and a coordinator that is no replica
-(§4.6)."""
+"""Which nodes get a put: clockwise substitution, replicas without a fallback, strict writes, and a coordinator that is
+not a replica (§4.6).
+"""
 
 from __future__ import annotations
 
@@ -21,7 +22,7 @@ def placement(cluster: SmallCluster, coordinator: int) -> Placement:
     return cluster.nodes[coordinator].coordinator.place(node.view.bucket(b"b"), b"b", KEY)[1]
 
 
-def test_when_all_is_well_the_homes_are_written_to_and_nobody_else() -> None:
+def test_a_healthy_cluster_writes_only_to_the_replicas() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(KEY)
     plan = planned(cluster, write_replicas[0])
@@ -33,7 +34,7 @@ def test_when_all_is_well_the_homes_are_written_to_and_nobody_else() -> None:
     )
 
 
-def test_each_home_out_of_reach_is_replaced_by_the_next_fallback_in_walking_order() -> None:
+def test_each_unreachable_replica_is_replaced_by_the_next_fallback_on_the_ring() -> None:
     cluster = SmallCluster(size=6)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     cluster.kill(write_replicas[1])
@@ -50,7 +51,7 @@ def test_each_home_out_of_reach_is_replaced_by_the_next_fallback_in_walking_orde
     }
 
 
-def test_homes_without_a_fallback_add_no_copy() -> None:
+def test_replicas_without_a_fallback_add_no_copy() -> None:
     cluster = SmallCluster(size=3)
     write_replicas, _ = cluster.preference_list(KEY)
     cluster.kill(write_replicas[1])
@@ -58,7 +59,7 @@ def test_homes_without_a_fallback_add_no_copy() -> None:
     assert (plan.replicas_without_fallback, plan.copies) == ([write_replicas[1]], (2,))
 
 
-def test_a_suspect_is_replaced_while_somebody_can_and_asked_when_nobody_can() -> None:
+def test_a_suspected_replica_is_replaced_if_possible_and_asked_otherwise() -> None:
     cluster = SmallCluster(size=4)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     detector = cluster.nodes[write_replicas[0]].peers.detector
@@ -70,7 +71,7 @@ def test_a_suspect_is_replaced_while_somebody_can_and_asked_when_nobody_can() ->
     assert (sorted(plan.direct), plan.hinted, plan.replicas_without_fallback) == (sorted(write_replicas[1:]), {}, [])
 
 
-def test_strict_asks_homes_only_suspects_too_and_keeps_hints_for_those_out_of_reach() -> None:
+def test_a_strict_put_asks_only_replicas_even_suspected_ones_and_keeps_hints_for_unreachable_ones() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(KEY)
     detector = cluster.nodes[write_replicas[0]].peers.detector
@@ -98,7 +99,7 @@ def test_strict_fails_where_sloppy_succeeds() -> None:
     assert isinstance(cluster.put(write_replicas[0], KEY, b"v"), PutResult)
 
 
-def test_a_fallback_that_coordinates_keeps_the_first_unreachable_home_itself() -> None:
+def test_a_coordinating_fallback_stands_in_for_the_first_unreachable_replica_itself() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     for home in write_replicas:
@@ -109,7 +110,7 @@ def test_a_fallback_that_coordinates_keeps_the_first_unreachable_home_itself() -
     assert plan.copies == (2,)
 
 
-def test_a_fallback_whose_messages_to_connected_homes_did_not_leave_still_has_a_home_to_keep_it_for() -> None:
+def test_a_fallback_whose_messages_to_connected_replicas_were_not_sent_still_keeps_a_hint() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     plan = planned(cluster, fallbacks[0])

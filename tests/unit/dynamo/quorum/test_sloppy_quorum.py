@@ -40,7 +40,7 @@ def homes_agree(cluster: SmallCluster, key: bytes = KEY) -> bool:
     return None not in held and len(set(held)) == 1
 
 
-def test_two_homes_down_and_the_put_succeeds_is_read_back_and_comes_home() -> None:
+def test_with_two_replicas_down_a_put_succeeds_is_readable_and_is_delivered_later() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     cluster.kill(write_replicas[1])
@@ -55,7 +55,7 @@ def test_two_homes_down_and_the_put_succeeds_is_read_back_and_comes_home() -> No
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("survivor", [1, 2, 3, 4, 5])
-def test_with_one_node_left_a_put_with_w_1_succeeds_and_reaches_its_homes(survivor: int) -> None:
+def test_with_one_node_left_a_put_with_w_1_succeeds_and_reaches_its_replicas(survivor: int) -> None:
     cluster = SmallCluster(size=5)
     for number in cluster.nodes:
         if number != survivor:
@@ -67,7 +67,7 @@ def test_with_one_node_left_a_put_with_w_1_succeeds_and_reaches_its_homes(surviv
     assert cluster.hints() == {}
 
 
-def test_with_w_above_what_is_reachable_nothing_is_done() -> None:
+def test_a_put_is_not_done_if_w_exceeds_the_reachable_nodes() -> None:
     cluster = SmallCluster(size=5)
     for number in (2, 3, 4, 5):
         cluster.kill(number)
@@ -78,7 +78,7 @@ def test_with_w_above_what_is_reachable_nothing_is_done() -> None:
 
 
 def test_a_fallback_coordinates_under_its_own_actor_and_issues_no_dot_twice() -> None:
-    """What it wrote before it goes on with; what has gone home it does not."""
+    """The fallback continues from its earlier writes, but not from those that it has already delivered."""
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     dots: list[tuple[int, int]] = []
@@ -104,8 +104,8 @@ def test_a_fallback_coordinates_under_its_own_actor_and_issues_no_dot_twice() ->
     assert homes_agree(cluster)
 
 
-def test_an_actor_is_not_gone_on_with_from_a_hint_that_has_forgotten_some_of_its_events() -> None:
-    """The hint of one home goes home; the hint of another, kept earlier, holds the same actor with fewer events."""
+def test_an_actor_is_not_continued_from_a_hint_that_lacks_some_of_its_writes() -> None:
+    """One replica's hint is delivered. An earlier hint for another replica has the same actor with fewer events."""
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     coordinator = fallbacks[0]
@@ -135,7 +135,7 @@ def next_key(cluster: SmallCluster, holder: int) -> bytes:
     return next(key for space, key in sorted(cluster.engines[holder].data) if space == Space.HINTS)[2:]
 
 
-def test_what_was_written_last_on_each_side_of_a_partition_is_kept() -> None:
+def test_the_last_write_on_each_side_of_a_partition_is_kept() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     left, right = [write_replicas[0], fallbacks[0]], [write_replicas[1], write_replicas[2], fallbacks[1]]
@@ -182,7 +182,7 @@ def test_a_read_asks_fallbacks_before_suspects_that_are_connected_and_silent() -
     assert cluster.world.now_ms - begin < 10
 
 
-def test_a_strict_bucket_takes_no_fallbacks_word_for_what_is_not_there() -> None:
+def test_a_strict_bucket_does_not_trust_a_fallbacks_not_found() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"strict": "true", "r": "1"}, reply))
@@ -195,7 +195,7 @@ def test_a_strict_bucket_takes_no_fallbacks_word_for_what_is_not_there() -> None
     assert result.kind == "unavailable"
 
 
-def test_a_slow_home_is_replaced_after_the_retry_time_within_the_budget() -> None:
+def test_a_slow_replica_is_replaced_after_the_retry_time_within_the_budget() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(KEY)
     node = cluster.nodes[write_replicas[0]]
@@ -220,8 +220,8 @@ def test_a_slow_home_is_replaced_after_the_retry_time_within_the_budget() -> Non
     assert cluster.hints() == {}
 
 
-def test_a_slow_home_and_its_fallback_count_as_one() -> None:
-    """The hint may have gone home since, and what was two copies is one."""
+def test_a_slow_replica_and_its_fallback_count_as_one() -> None:
+    """The hint may have been delivered since, which turns two copies into one."""
     cluster = SmallCluster(size=4)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     cluster.delay_ms = dict.fromkeys(write_replicas[1:], 300)
@@ -239,12 +239,12 @@ def test_a_slow_home_and_its_fallback_count_as_one() -> None:
 
 
 @pytest.mark.sources
-def test_a_fallback_that_counts_beside_its_home_is_caught() -> None:
+def test_a_fallback_that_counts_beside_its_replica_is_caught() -> None:
     with caught("a-fallback-counts-beside-its-home"):
-        test_a_slow_home_and_its_fallback_count_as_one()
+        test_a_slow_replica_and_its_fallback_count_as_one()
 
 
-def test_when_a_put_ends_every_home_that_did_not_acknowledge_has_its_hint_somewhere() -> None:
+def test_after_a_put_every_replica_that_did_not_acknowledge_has_a_hint_somewhere() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     cluster.muted = {write_replicas[2]}
@@ -264,7 +264,7 @@ def test_when_a_put_ends_every_home_that_did_not_acknowledge_has_its_hint_somewh
     assert cluster.values(write_replicas[2], KEY, r=1) == [b"w"]
 
 
-def test_a_home_that_refuses_or_goes_away_in_the_middle_is_replaced_at_once() -> None:
+def test_a_replica_that_refuses_or_disconnects_is_replaced_immediately() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     cluster.nodes[write_replicas[1]].read_only_mode.enter(Cause.DISK_FAILED, "a test")
@@ -283,7 +283,7 @@ def test_a_home_that_refuses_or_goes_away_in_the_middle_is_replaced_at_once() ->
     assert cluster.counter("writes_to_fallbacks") == 2
 
 
-def test_each_fallback_is_sent_a_put_once_also_if_a_home_is_lost_while_it_leaves() -> None:
+def test_each_fallback_gets_a_put_once_even_if_a_replica_is_lost_while_it_is_sent() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(KEY)
     cluster.kill(write_replicas[1])
@@ -296,7 +296,7 @@ def test_each_fallback_is_sent_a_put_once_also_if_a_home_is_lost_while_it_leaves
     assert len(hinted) == len(set(hinted)) == 2
 
 
-def test_what_one_replica_sheds_does_not_fall_on_the_next_beyond_the_budget() -> None:
+def test_load_that_one_replica_sheds_reaches_the_next_only_within_the_budget() -> None:
     """Rejected writes that are retried at once elsewhere spread the overload."""
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(KEY)
@@ -318,7 +318,7 @@ def test_what_one_replica_sheds_does_not_fall_on_the_next_beyond_the_budget() ->
     assert node.load.in_flight_bytes == node.load.in_flight == 0
 
 
-def test_a_put_is_handed_to_suspects_only_if_it_is_strict() -> None:
+def test_a_put_is_forwarded_to_suspected_replicas_only_if_it_is_strict() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     outsider = fallbacks[0]

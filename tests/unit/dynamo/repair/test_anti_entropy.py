@@ -1,4 +1,4 @@
-"""When nodes compare by themselves, what they say of it, and `repair` on one node."""
+"""When nodes compare their replicas automatically, what they report about it, and `repair` on one node."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def alike(cluster: SmallCluster) -> bool:
 
 
 @pytest.mark.extended
-def test_replicas_become_alike_by_themselves_and_then_only_roots_move_now_and_then() -> None:
+def test_replicas_converge_automatically_and_then_exchange_only_roots() -> None:
     cluster = SmallCluster(anti_entropy=True)
     for index, key in enumerate(names(300)):
         plant(cluster, 1 + index % 3, key, record_of(b"v"))
@@ -37,7 +37,7 @@ def test_replicas_become_alike_by_themselves_and_then_only_roots_move_now_and_th
 
 
 @pytest.mark.extended
-def test_each_peer_has_its_turn_and_one_that_returns_comes_first() -> None:
+def test_each_peer_has_its_turn_and_a_returning_one_comes_first() -> None:
     cluster = SmallCluster(size=4, anti_entropy=True)
     cluster.world.run(10_000)  # New connections wake exchanges out of turn.
     cluster.sent.clear()
@@ -63,7 +63,7 @@ def test_a_peer_that_cannot_be_used_is_left_out() -> None:
     assert cluster.counter("exchanges") == before
 
 
-def test_much_that_differs_is_followed_up_at_once() -> None:
+def test_a_large_difference_is_followed_up_immediately() -> None:
     cluster = SmallCluster(options=NodeOptions(anti_entropy_interval_ms=1_000_000), anti_entropy=True)
     cluster.world.run(10_000)
     for index, key in enumerate(names(6 * MUCH_MOVED)):
@@ -74,7 +74,7 @@ def test_much_that_differs_is_followed_up_at_once() -> None:
 
 
 @pytest.mark.extended
-def test_a_stopped_or_fenced_node_begins_nothing() -> None:
+def test_a_stopped_or_fenced_node_starts_no_exchange() -> None:
     cluster = SmallCluster(anti_entropy=True)
     cluster.nodes[1].on_disk_failed(StorageError("Input/output error"))
     cluster.nodes[2].ports.tasks["anti-entropy"].stop()
@@ -85,7 +85,7 @@ def test_a_stopped_or_fenced_node_begins_nothing() -> None:
 
 
 @pytest.mark.extended
-def test_the_report_tells_when_each_partition_was_compared_and_what_differed() -> None:
+def test_the_report_shows_when_each_partition_was_compared_and_what_differed() -> None:
     cluster = SmallCluster(partitions=16, anti_entropy=True)
     for number in (1, 2, 3):
         cluster.kill(number)
@@ -115,14 +115,14 @@ def test_the_report_tells_when_each_partition_was_compared_and_what_differed() -
 @pytest.mark.parametrize(
     ("numbers", "text"), [([], ""), ([4], "4"), ([1, 2, 3, 7], "1-3 7"), ([0, 2, 3, 5], "0 2-3 5"), ([1, 2], "1-2")]
 )
-def test_ranges_of_partitions(numbers: list[int], text: str) -> None:
+def test_partitions_are_summarised_as_ranges(numbers: list[int], text: str) -> None:
     assert ranges_text(numbers) == text
 
 
 # --- repair ---
 
 
-def test_repair_verifies_and_compares_everything_and_tells_how_far_it_is() -> None:
+def test_repair_verifies_and_compares_everything_and_reports_its_progress() -> None:
     cluster = SmallCluster(partitions=8)
     for key in names(40):
         cluster.put(1, key, b"v", w=3)
@@ -162,7 +162,7 @@ def test_repair_without_a_peer_says_that_it_is_not_complete() -> None:
     assert {name: peer["state"] for name, peer in document["peers"].items()} == {"n2": "unreachable", "n3": "done"}
 
 
-def test_repair_waits_for_a_peer_that_is_making_its_trees_anew() -> None:
+def test_repair_waits_for_a_peer_that_is_rebuilding_its_trees() -> None:
     cluster = SmallCluster(size=2)
     trees = cluster.nodes[2].storage.trees
     trees._task.wake(6_000)  # This delays the rebuild.
@@ -188,7 +188,7 @@ def test_repair_of_one_bucket_leaves_the_others_and_runs_once_at_a_time() -> Non
     assert (document["bucket"], document["complete"], document["received"]) == ("carts", True, 20)
 
 
-def test_repair_waits_for_the_exchange_that_is_under_way() -> None:
+def test_repair_waits_for_the_exchange_in_progress() -> None:
     cluster = SmallCluster(anti_entropy=True)
     cluster.muted = {2, 3}
     while not cluster.nodes[1].anti_entropy.exchanging:
@@ -209,7 +209,7 @@ def test_a_fenced_node_refuses_to_repair() -> None:
     assert "Input/output error" in found.message
 
 
-def test_a_node_that_is_fenced_during_its_repair_says_so() -> None:
+def test_a_node_that_is_fenced_during_its_repair_reports_it() -> None:
     cluster = SmallCluster()
     cluster.nodes[1].ports.tasks["merkle-trees"].stop()
     cluster.nodes[1].repair(b"", lambda result: None)
@@ -223,7 +223,7 @@ def test_a_node_that_is_fenced_during_its_repair_says_so() -> None:
 # --- steps ---
 
 
-def test_steps_run_in_order_and_a_thousand_that_end_at_once_take_no_stack() -> None:
+def test_steps_run_in_order_and_a_thousand_immediate_ones_do_not_overflow_the_stack() -> None:
     cluster = SmallCluster()
     node = cluster.nodes[1]
     done: list[int] = []

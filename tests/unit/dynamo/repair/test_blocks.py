@@ -72,7 +72,7 @@ def test_a_new_member_gets_blocks() -> None:
 
 
 @pytest.mark.extended
-def test_other_replicas_leave_it_to_a_new_member_to_fetch_its_records() -> None:
+def test_other_replicas_let_a_new_member_fetch_its_records() -> None:
     class Slow(MembershipCluster):
         def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
             if not isinstance(message, FillKeys):
@@ -199,7 +199,7 @@ def _disk_fails(cluster: SmallCluster) -> None:
 
 
 @pytest.mark.parametrize("event", [_next_ring, _deadline_passes, _turns_out_old, _disk_fails])
-def test_a_block_is_refused_for_what_happens_while_it_waits(event: Callable[[SmallCluster], None]) -> None:
+def test_a_block_is_refused_if_conditions_change_while_it_waits(event: Callable[[SmallCluster], None]) -> None:
     cluster = SmallCluster()
     send_block(cluster, [(stored_key(cluster, b"k"), BODY)])
     event(cluster)
@@ -207,7 +207,7 @@ def test_a_block_is_refused_for_what_happens_while_it_waits(event: Callable[[Sma
     assert not held(cluster, 1)
 
 
-def test_a_block_takes_no_more_on_the_wire_than_it_weighs() -> None:
+def test_a_block_is_no_larger_on_the_wire_than_its_estimate() -> None:
     key, block = bytes(STORAGE_KEY_BYTES_MAX), [(bytes(300), bytes(1 << 16))] * BLOCK_RECORDS_MAX
     reply = LeafKeysReply(1 << 62, Status.OK, block, [key] * EXCHANGE_KEYS_MAX, key)
     for message in (reply, WriteBlock(1 << 62, 1_000, 1 << 62, msgspec.msgpack.encode(block))):
@@ -224,7 +224,7 @@ def test_waiting_blocks_are_bounded() -> None:
 
 
 @pytest.mark.parametrize("block", [[(b"\xff\xff\x01bk", BODY)], [(b"\0\0\x01bk", BODY)] * (BLOCK_RECORDS_MAX + 1), [1]])
-def test_an_invalid_block_costs_the_peer_its_connection(block: Any) -> None:
+def test_an_invalid_block_closes_the_peers_connection(block: Any) -> None:
     with pytest.raises(PeerError):
         send_block(SmallCluster(), block)
 

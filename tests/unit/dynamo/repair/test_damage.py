@@ -37,7 +37,7 @@ def bytes_at_3(cluster: SmallCluster) -> bytes | None:
     return cluster.engines[3].data.get((Space.DATA, stored_key(cluster, KEY)))
 
 
-def test_its_bytes_are_removed_after_comparisons_with_all_others() -> None:
+def test_a_damaged_record_is_removed_after_comparisons_with_all_other_replicas() -> None:
     cluster = damaged_at_3(holders=())
     exchange(cluster, 3, 1)
     assert bytes_at_3(cluster) is not None, "node 2 may have it"
@@ -49,7 +49,7 @@ def test_its_bytes_are_removed_after_comparisons_with_all_others() -> None:
     assert cluster.get(3, KEY, r=3).siblings == []
 
 
-def test_it_comes_back_from_whoever_has_it() -> None:
+def test_a_damaged_record_is_restored_from_any_replica_that_has_it() -> None:
     cluster = damaged_at_3(holders=(2,))
     exchange(cluster, 3, 1)
     exchange(cluster, 3, 2)
@@ -57,7 +57,7 @@ def test_it_comes_back_from_whoever_has_it() -> None:
     assert stored is not None and stored[2] == encode_record(record_of(b"v"))
 
 
-def test_an_exchange_that_was_under_way_when_it_was_found_proves_nothing() -> None:
+def test_an_exchange_that_began_before_the_damage_was_found_proves_nothing() -> None:
     cluster = SmallCluster()
     for number in (1, 2, 3):
         plant(cluster, number, KEY, record_of(b"v"))

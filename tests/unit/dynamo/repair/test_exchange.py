@@ -40,7 +40,7 @@ from tests.unit.small_cluster import SmallCluster
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(6))
-def test_replicas_that_differ_in_every_way_end_identical_and_nothing_is_minted(seed: int) -> None:
+def test_replicas_that_differ_in_every_way_end_identical_without_new_versions(seed: int) -> None:
     cluster = diverged(seed)
     before = [held(cluster, number) for number in (1, 2)]
     expected = {
@@ -58,7 +58,7 @@ def test_replicas_that_differ_in_every_way_end_identical_and_nothing_is_minted(s
     assert (again.complete, again.differed, again.received, again.sent) == (True, 0, 0, 0)
 
 
-def test_where_nothing_differs_only_roots_move() -> None:
+def test_equal_replicas_exchange_only_roots() -> None:
     cluster = SmallCluster(size=3)
     for key in names(50):
         cluster.put(1, key, b"v")
@@ -70,7 +70,7 @@ def test_where_nothing_differs_only_roots_move() -> None:
 
 
 @pytest.mark.slow
-def test_what_moves_is_in_proportion_to_what_differs() -> None:
+def test_traffic_is_proportional_to_the_difference() -> None:
     moved: dict[int, int] = {}
     for lost in (5, 50):
         cluster = SmallCluster(size=2, partitions=64)
@@ -91,7 +91,7 @@ def test_what_moves_is_in_proportion_to_what_differs() -> None:
     assert moved[50] < 10 * moved[5]
 
 
-def test_writes_on_their_way_are_not_looked_into() -> None:
+def test_writes_in_flight_are_not_examined() -> None:
     cluster = SmallCluster(size=2)
     plant(cluster, 2, b"late", record_of(b"v"))
     under_way = started(cluster, 1, 2)
@@ -201,8 +201,8 @@ def test_a_damaged_record_that_the_answering_side_comes_across_is_repaired_as_we
 
 
 @pytest.mark.extended
-def test_a_record_that_cannot_be_read_holds_up_no_other() -> None:
-    """Its checksum fits, its content is none."""
+def test_an_unreadable_record_does_not_block_others() -> None:
+    """The record's checksum is valid, but its content is not."""
     for node, peer in ((1, 2), (2, 1)):
         cluster = SmallCluster(size=2, partitions=2)
         put_raw(cluster, 2, b"k00003", b"\xc1 this is no record")
@@ -216,7 +216,7 @@ def test_a_record_that_cannot_be_read_holds_up_no_other() -> None:
 
 
 @pytest.mark.parametrize("after_messages", range(1, 12))
-def test_a_peer_that_vanishes_half_way_ends_the_exchange_and_the_next_one_goes_on(after_messages: int) -> None:
+def test_a_peer_that_vanishes_ends_the_exchange_and_the_next_one_continues(after_messages: int) -> None:
     cluster = diverged(seed=4, count=120, partitions=2)
     under_way = started(cluster, 1, 2)
     while len(cluster.sent) < after_messages:
@@ -257,7 +257,7 @@ def test_a_fenced_node_takes_no_part() -> None:
     assert "fenced" in exchange(cluster, 2, 1).ended_because or exchange(cluster, 2, 1).compared == 0
 
 
-def test_a_tree_that_is_being_made_anew_is_not_compared_on_either_side() -> None:
+def test_a_tree_that_is_being_rebuilt_is_not_compared_on_either_side() -> None:
     for node, peer in ((1, 2), (2, 1)):
         cluster = diverged(seed=4, count=20)
         trees = cluster.nodes[1].storage.trees
@@ -307,7 +307,7 @@ def test_a_bucket_where_the_last_write_wins_ends_with_one_value_everywhere() -> 
         assert len(record.clock) == 2
 
 
-def test_one_bucket_alone_is_repaired_if_that_is_what_was_asked() -> None:
+def test_a_repair_of_one_bucket_repairs_only_that_bucket() -> None:
     cluster = SmallCluster(size=2, partitions=4)
     for bucket in (b"carts", b"cart", b"cartt", b"cas\xff", b"z"):
         for index, key in enumerate(names(60)):

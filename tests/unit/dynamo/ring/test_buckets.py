@@ -25,7 +25,7 @@ def test_n_follows_the_hosts_and_r_and_w_are_a_majority() -> None:
     assert [(one.n, one.r, one.w) for one in found] == [(1, 1, 1), (2, 2, 2), (3, 2, 2), (3, 2, 2), (3, 2, 2)]
 
 
-def test_a_bucket_follows_the_defaults_in_all_that_was_not_set() -> None:
+def test_a_bucket_follows_the_defaults_forevery_unset_property() -> None:
     table = BucketTable(1).changed(b"a", {"ttl": "9"}).changed(b"b", {"n": "5"}).changed(b"c", {"w": "1"})
     for copies, a, c in ((1, (1, 1, 1), (1, 1, 1)), (3, (3, 2, 2), (3, 2, 1))):
         now = BucketTable(copies, table.defaults, table.buckets)
@@ -36,7 +36,7 @@ def test_a_bucket_follows_the_defaults_in_all_that_was_not_set() -> None:
     assert (quorum(durable, b"a"), quorum(durable, b"c")) == ((4, 3, 3), (4, 3, 1))
 
 
-def test_default_takes_a_setting_back() -> None:
+def test_default_resets_a_property() -> None:
     table = BucketTable(3).changed(b"a", {"n": "1", "ttl": "9"}).changed(DEFAULTS, {"n": "2", "r": "1"})
     assert quorum(table, b"a") == (1, 1, 1) and quorum(table, b"other") == (2, 1, 2)
     table = table.changed(b"a", {"n": "default"})
@@ -61,7 +61,7 @@ def test_default_takes_a_setting_back() -> None:
         (DEFAULTS, {"n": "2"}, "invalid for bucket 'wide': r=3 is above n=2"),
     ],
 )
-def test_what_makes_no_sense_is_refused(bucket: bytes, changes: dict[str, str], text: str) -> None:
+def test_invalid_properties_are_refused(bucket: bytes, changes: dict[str, str], text: str) -> None:
     table = BucketTable(buckets={b"wide": BucketSettings(r=3)})
     with pytest.raises(CallerError, match=text):
         table.changed(bucket, changes)
@@ -72,7 +72,7 @@ def test_a_table_of_given_defaults_follows_nothing() -> None:
     assert table_with(wanted).properties(b"any") == wanted
 
 
-def test_where_writes_wait_for_each_region_a_bucket_can_still_be_without_conflicts() -> None:
+def test_a_bucket_can_have_conflicts_none_where_the_default_is_w_each() -> None:
     for steps in ((DEFAULTS, b"locks"), (b"locks", DEFAULTS)):
         table = BucketTable()
         for bucket in steps:

@@ -33,7 +33,7 @@ def lists(owners: list[int], members: list[Member]) -> PreferenceLists:
     return PreferenceLists(Ring("c" * 32, 1, members, owners))
 
 
-def test_the_walk_goes_clockwise_and_closes_the_ring() -> None:
+def test_the_walk_goes_clockwise_and_wraps_around() -> None:
     walked = lists([1, 2, 3, 4], [member(number) for number in (1, 2, 3, 4)])
     assert walked.of(0, 3).replicas == (1, 2, 3)
     assert walked.of(0, 3).fallbacks == (4,)
@@ -74,20 +74,20 @@ def test_a_member_without_a_token_still_stands_in() -> None:
     assert walked.of(0, 2).fallbacks == (3,)
 
 
-def test_a_list_is_made_once() -> None:
+def test_a_preference_list_is_computed_once() -> None:
     walked = lists([1, 2], [member(1), member(2)])
     assert walked.of(1, 2) is walked.of(1, 2)
     assert walked.of(1, 1) is not walked.of(1, 2)
 
 
-def test_nonsense_is_our_bug() -> None:
+def test_invalid_arguments_raise_an_assertion() -> None:
     walked = lists([1, 2], [member(1), member(2)])
     for partition, n in ((2, 1), (-1, 1), (0, 0), (0, 17)):
         with pytest.raises((AssertionError, IndexError)):
             walked.of(partition, n)
 
 
-def test_the_first_ring_has_version_one_and_deals_evenly() -> None:
+def test_the_first_ring_has_version_one_and_is_balanced() -> None:
     ring = create_ring("c" * 32, [member(1), member(2), member(3), member(4)], 16)
     assert ring.version == 1
     assert sorted(ring.owners) == [1] * 4 + [2] * 4 + [3] * 4 + [4] * 4
@@ -118,7 +118,7 @@ def test_three_hosts_and_three_replicas_leave_only_the_rotation() -> None:
         ([member(1, weight=1_001)], 8, 3, "weight must be from 1 to 1000; 'n1' has 1001"),
     ],
 )
-def test_a_ring_that_cannot_be_is_refused_with_the_reason(
+def test_an_invalid_ring_is_refused_with_the_reason(
     members: list[Member], partitions: int, n: int, message: str
 ) -> None:
     with pytest.raises(CallerError, match=message):

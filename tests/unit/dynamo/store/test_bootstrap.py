@@ -31,7 +31,7 @@ from tests.unit.small_cluster import SmallCluster
 
 
 def acknowledged_by_two(cluster: SmallCluster, first: int, second: int, third: int, key: bytes = b"k") -> None:
-    """A put that `first` and `second` acknowledged and `third` knows nothing of, not even by a hint."""
+    """Make a put that `first` and `second` acknowledge, and that `third` gets neither directly nor as a hint."""
     cluster.cut(first, third)
     cluster.cut(second, third)
     assert isinstance(cluster.put(first, key, b"v", w=2), PutResult)
@@ -62,8 +62,8 @@ def test_a_new_cluster_has_nothing_to_wait_for() -> None:
 
 
 @pytest.mark.extended
-def test_a_new_cluster_that_lacks_a_node_calls_nothing_absent_before_it_is_there() -> None:
-    """It might as well be an old one, of which two disks were lost."""
+def test_a_new_cluster_reports_no_key_as_absent_until_all_nodes_have_started() -> None:
+    """The cluster could also be an old one that has lost two disks."""
     cluster = SmallCluster(anti_entropy=True)
     for number in cluster.nodes:
         cluster.wipe(number)
@@ -81,7 +81,7 @@ def test_a_new_cluster_that_lacks_a_node_calls_nothing_absent_before_it_is_there
     assert cluster.values(1, b"other", r=3) == []
 
 
-def test_a_restarted_node_that_was_whole_serves_at_once() -> None:
+def test_a_restarted_complete_node_serves_immediately() -> None:
     cluster = stocked()
     cluster.kill(2)
     cluster.join(2)
@@ -89,7 +89,7 @@ def test_a_restarted_node_that_was_whole_serves_at_once() -> None:
 
 
 def test_a_peer_that_keeps_hints_is_not_empty() -> None:
-    """What they hold is acknowledged, and nowhere else."""
+    """The hints hold acknowledged writes that exist nowhere else."""
     cluster = SmallCluster(size=4, anti_entropy=True)
     write_replicas, (fallback,) = cluster.preference_list(b"k")
     for home in write_replicas[1:]:
@@ -113,7 +113,7 @@ def test_a_peer_that_keeps_hints_is_not_empty() -> None:
 # --- what it answers meanwhile ---
 
 
-def test_it_answers_not_ready_to_peers() -> None:
+def test_a_bootstrapping_node_answers_not_ready_to_peers() -> None:
     cluster = stocked()
     come_back_empty(cluster, 3)
     key = stored_key(cluster, KEYS[0])
@@ -132,7 +132,7 @@ def test_it_answers_not_ready_to_peers() -> None:
 
 
 @pytest.mark.parametrize("coordinator", [1, 3])
-def test_what_it_lacks_is_no_answer(coordinator: int) -> None:
+def test_a_key_that_a_bootstrapping_node_lacks_does_not_count_as_an_answer(coordinator: int) -> None:
     cluster = stocked()
     come_back_empty(cluster, 3)
     assert cluster.values(coordinator, KEYS[0], r=2) == [b"v-" + KEYS[0]]
@@ -145,7 +145,7 @@ def test_what_it_lacks_is_no_answer(coordinator: int) -> None:
 
 
 @pytest.mark.parametrize("coordinator", [1, 3])
-def test_in_a_strict_bucket_its_record_counts_for_nothing(coordinator: int) -> None:
+def test_a_bootstrapping_nodes_record_does_not_count_in_a_strict_bucket(coordinator: int) -> None:
     cluster = stocked()
     set_bucket(cluster, b"b", strict="true")
     come_back_empty(cluster, 3)
@@ -160,7 +160,8 @@ def test_in_a_strict_bucket_its_record_counts_for_nothing(coordinator: int) -> N
 @pytest.mark.parametrize("late_ms", [0, 40, 1_500])
 @pytest.mark.parametrize("late", ["second", "third", "neither"])
 def test_a_quorum_read_is_right_at_every_moment(late: str, late_ms: int) -> None:
-    """Of what the wiped node and one other have acknowledged, whoever connects first, and however late the other."""
+    """This covers writes that the wiped node and one other acknowledged, whichever peer connects first, and however
+    late."""
     cluster = SmallCluster(anti_entropy=True)
     wiped, second, third = cluster.preference_list(b"k")[0]
     acknowledged_by_two(cluster, wiped, second, third)
@@ -212,8 +213,8 @@ def test_a_connection_that_is_lost_for_a_moment_is_waited_for() -> None:
     assert cluster.values(wiped, b"k", r=2) == [b"v"]
 
 
-def test_puts_through_it_go_to_a_replica_that_knows_more() -> None:
-    """A plain SET overwrites what its coordinator has seen: here that is nothing."""
+def test_a_bootstrapping_node_forwards_puts_to_a_complete_replica() -> None:
+    """A plain SET overwrites what its coordinator has seen, which here is nothing."""
     cluster = stocked()
     come_back_empty(cluster, 3)
     for key in KEYS:
@@ -224,7 +225,7 @@ def test_puts_through_it_go_to_a_replica_that_knows_more() -> None:
     assert all(actor >> 48 != 3 for actor in actors), "it has coordinated none of them"
 
 
-def test_nobody_is_handed_his_own_put() -> None:
+def test_a_put_is_never_forwarded_back_to_its_sender() -> None:
     cluster = stocked()
     come_back_empty(cluster, 3)
     cluster.sent.clear()
@@ -233,7 +234,7 @@ def test_nobody_is_handed_his_own_put() -> None:
     assert all(source != target for source, target, _ in cluster.sent)
 
 
-def test_a_put_is_taken_where_nobody_else_is_there() -> None:
+def test_a_bootstrapping_node_accepts_a_put_if_no_other_replica_is_up() -> None:
     cluster = stocked()
     come_back_empty(cluster, 3)
     cluster.kill(1)
@@ -249,7 +250,7 @@ def test_a_put_is_taken_where_nobody_else_is_there() -> None:
     assert all(cluster.values(3, key, r=3) == [b"v-" + key] for key in KEYS)
 
 
-def test_a_listing_asks_others() -> None:
+def test_a_bootstrapping_node_asks_others_for_a_listing() -> None:
     cluster = stocked()
     come_back_empty(cluster, 3)
     for node in cluster.nodes.values():
@@ -261,7 +262,7 @@ def test_a_listing_asks_others() -> None:
     assert isinstance(failure, Failure) and failure.kind == "unavailable"
 
 
-def test_a_listing_through_it_does_not_count_what_it_lacks() -> None:
+def test_a_listing_through_a_bootstrapping_node_does_not_miss_keys() -> None:
     cluster = SmallCluster(anti_entropy=True)
     wiped, second, third = cluster.preference_list(b"k")[0]
     acknowledged_by_two(cluster, wiped, second, third)
@@ -273,7 +274,7 @@ def test_a_listing_through_it_does_not_count_what_it_lacks() -> None:
     assert isinstance(page, Failure) and page.kind == "unavailable", "an empty page would be a lie"
 
 
-def test_hints_are_handed_to_it_while_it_is_filled() -> None:
+def test_a_bootstrapping_node_receives_hints() -> None:
     cluster = SmallCluster(size=5, anti_entropy=True)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     cluster.wipe(write_replicas[1])
@@ -327,7 +328,7 @@ def test_no_dot_of_the_former_incarnation_is_used_again() -> None:
 # --- how it ends ---
 
 
-def test_afterwards_the_trees_are_equal_and_it_says_so() -> None:
+def test_after_the_bootstrap_the_trees_are_equal_and_the_node_reports_it() -> None:
     cluster = stocked(size=4)
     come_back_empty(cluster, 2)
     assert not filled(cluster, 2) and noted(cluster, 2)
@@ -338,7 +339,7 @@ def test_afterwards_the_trees_are_equal_and_it_says_so() -> None:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("after_ms", [0, 500, 1_000, 1_010, 1_040, 1_100])
-def test_a_crash_half_way_does_not_make_it_whole(after_ms: int) -> None:
+def test_a_crash_half_way_does_not_mark_the_bootstrap_as_complete(after_ms: int) -> None:
     cluster = stocked(size=4)
     come_back_empty(cluster, 2)
     cluster.world.run(after_ms)
@@ -352,7 +353,7 @@ def test_a_crash_half_way_does_not_make_it_whole(after_ms: int) -> None:
     assert trees_equal(cluster)
 
 
-def test_it_goes_on_even_if_anti_entropy_was_switched_off_meanwhile() -> None:
+def test_the_bootstrap_continues_even_if_anti_entropy_is_switched_off() -> None:
     cluster = stocked()
     come_back_empty(cluster, 2)
     cluster.kill(2)
@@ -363,7 +364,7 @@ def test_it_goes_on_even_if_anti_entropy_was_switched_off_meanwhile() -> None:
     assert trees_equal(cluster)
 
 
-def test_nobody_there_fills_nothing() -> None:
+def test_no_partition_is_filled_without_a_peer() -> None:
     cluster = stocked()
     for number in (1, 2):
         cluster.kill(number)
@@ -373,7 +374,7 @@ def test_nobody_there_fills_nothing() -> None:
     assert isinstance(cluster.get(3, KEYS[0], r=1), Failure)
 
 
-def test_one_record_that_nobody_can_read_does_not_hold_back_its_partition() -> None:
+def test_a_record_that_no_replica_can_read_does_not_hold_back_its_partition() -> None:
     cluster = stocked()
     put_raw(cluster, 1, b"bad", b"\xc1")
     come_back_empty(cluster, 3)
@@ -381,8 +382,8 @@ def test_one_record_that_nobody_can_read_does_not_hold_back_its_partition() -> N
     assert all(cluster.values(3, key, r=3) == [b"v-" + key] for key in KEYS)
 
 
-def test_a_record_that_fails_to_be_read_here_does_hold_it_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another time it may be taken in."""
+def test_a_record_that_fails_to_be_read_locally_holds_back_its_partition(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A later attempt may be able to store the record."""
     cluster = stocked()
     come_back_empty(cluster, 3)
     failing = stored_key(cluster, KEYS[0])

@@ -22,7 +22,7 @@ from tests.unit.small_cluster import SmallCluster
 
 
 def test_a_key_with_one_replica_is_not_held_back() -> None:
-    """There is nobody to fill it from."""
+    """There is no other replica to fill it from."""
     cluster = SmallCluster(size=4, anti_entropy=True)
     set_bucket(cluster, b"one", n="1", r="1", w="1")
     for key in KEYS:
@@ -70,8 +70,8 @@ def test_buckets_with_another_n_are_filled_as_well(n: str) -> None:
 
 
 @pytest.mark.extended
-def test_what_a_new_disk_is_not_told_of_yet_stays_on_the_list() -> None:
-    """Nobody has said yet that there is a bucket for which it holds these partitions."""
+def test_buckets_that_a_new_disk_does_not_know_yet_stay_on_the_list() -> None:
+    """The node has not yet learned of the bucket for which it holds these partitions."""
     cluster = stocked(size=5)
     set_bucket(cluster, b"wide", n="5", r="2", w="2")
     cluster.wipe(2)
@@ -83,7 +83,7 @@ def test_what_a_new_disk_is_not_told_of_yet_stays_on_the_list() -> None:
 
 @pytest.mark.extended
 def test_a_partition_that_has_no_other_replica_any_more_ends_the_bootstrap() -> None:
-    """Held for a bucket with a larger n only, which then gets a smaller one: nobody compares it any more."""
+    """The partition was held only for a bucket with a larger n. Once that n is lowered, no peer compares it."""
     cluster = stocked(size=5)
     set_bucket(cluster, b"wide", n="5", r="2", w="2")
     come_back_empty(cluster, 2)
@@ -96,8 +96,8 @@ def test_a_partition_that_has_no_other_replica_any_more_ends_the_bootstrap() -> 
     assert not noted(cluster, 2)
 
 
-def test_what_differs_is_found_by_comparing_not_by_asking_once() -> None:
-    """A peer that was empty when asked and got something since does not make a store whole that others can fill."""
+def test_differences_are_found_by_comparing_not_by_a_single_request() -> None:
+    """A peer that was empty when asked, and has received data since, must not mark a store as complete."""
     cluster = SmallCluster(anti_entropy=True)
     plant(cluster, 2, b"k", record_of(b"v"))
     cluster.world.run(10)

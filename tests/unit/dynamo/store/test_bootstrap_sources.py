@@ -32,7 +32,7 @@ def test_a_peer_that_is_down_is_waited_for() -> None:
 
 
 @pytest.mark.extended
-def test_while_it_waits_for_a_peer_it_does_not_exchange_without_a_pause() -> None:
+def test_a_node_that_waits_for_a_peer_pauses_between_exchanges() -> None:
     cluster = stocked()
     cluster.kill(1)
     come_back_empty(cluster, 3)
@@ -43,7 +43,7 @@ def test_while_it_waits_for_a_peer_it_does_not_exchange_without_a_pause() -> Non
 
 
 def test_with_a_larger_w_fewer_peers_are_enough() -> None:
-    """What all three have acknowledged is at each of them."""
+    """A write that all three replicas have acknowledged is on each of them."""
     cluster = SmallCluster(defaults=BucketProperties(n=3, r=1, w=3), anti_entropy=True)
     for key in KEYS:
         assert isinstance(cluster.put(1, key, b"v-" + key), PutResult)
@@ -54,7 +54,7 @@ def test_with_a_larger_w_fewer_peers_are_enough() -> None:
 
 
 @pytest.mark.slow
-def test_a_peer_that_is_filled_itself_proves_nothing() -> None:
+def test_a_peer_that_is_being_filled_itself_proves_nothing() -> None:
     """Two disks were lost, one after the other, and the node that has everything reboots."""
     cluster = SmallCluster(defaults=BucketProperties(n=3, r=1, w=3), anti_entropy=True)
     for key in KEYS:
@@ -84,7 +84,7 @@ def test_two_that_are_filled_at_once_do_not_wait_for_each_other() -> None:
     assert trees_equal(cluster)
 
 
-def test_peers_without_room_fill_an_empty_disk() -> None:
+def test_peers_with_full_disks_can_fill_an_empty_disk() -> None:
     cluster = stocked()
     for number in (1, 2):
         cluster.engines[number].free = 0.0
@@ -104,7 +104,7 @@ def stops_answering(cluster: SmallCluster, number: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("trouble", [disk_fails, stops_answering])
-def test_a_connected_peer_in_trouble_is_named(trouble: Callable[[SmallCluster, int], None]) -> None:
+def test_a_connected_but_failing_peer_is_named(trouble: Callable[[SmallCluster, int], None]) -> None:
     cluster = stocked()
     trouble(cluster, 1)
     cluster.world.run(1_500)
@@ -115,7 +115,7 @@ def test_a_connected_peer_in_trouble_is_named(trouble: Callable[[SmallCluster, i
     assert all(cluster.values(3, key, r=1) == [b"v-" + key] for key in KEYS)
 
 
-def test_single_partitions_can_be_filled_anew() -> None:
+def test_single_partitions_can_be_filled_again() -> None:
     cluster = stocked()
     bootstrap = cluster.nodes[3].bootstrap
     cluster.cut(1, 3)
@@ -149,7 +149,7 @@ def after_a_power_cut(durability: str = "os") -> SmallCluster:
     return cluster
 
 
-def test_what_a_machine_may_have_lost_with_its_power_is_not_called_absent() -> None:
+def test_keys_that_a_power_loss_may_have_dropped_are_not_reported_as_absent() -> None:
     cluster = after_a_power_cut()
     cluster.cut(1, 2)  # The one that has it connects last.
     cluster.cut(2, 3)
@@ -164,8 +164,8 @@ def test_what_a_machine_may_have_lost_with_its_power_is_not_called_absent() -> N
     assert cluster.values(1, b"k", r=2) == [b"v"]
 
 
-def test_a_suspect_copy_waits_for_nobody_who_is_down() -> None:
-    """It lacks a few seconds, and not everything."""
+def test_a_suspect_copy_does_not_wait_for_peers_that_are_down() -> None:
+    """The copy lacks only a few seconds of writes."""
     cluster = after_a_power_cut()
     cluster.kill(2)
     cluster.join(1)
@@ -187,7 +187,7 @@ def test_a_suspect_copy_serves_alone_after_a_while() -> None:
     assert cluster.values(1, b"none", r=1) == []
 
 
-def test_it_stays_suspect_after_another_restart() -> None:
+def test_a_copy_stays_suspect_after_another_restart() -> None:
     cluster = after_a_power_cut()
     cluster.boot(1)
     assert not filled(cluster, 1)
@@ -197,7 +197,7 @@ def test_it_stays_suspect_after_another_restart() -> None:
     until_filled(cluster, 1)
 
 
-def test_where_everything_is_synced_nothing_is_suspect() -> None:
+def test_no_copy_is_suspect_if_every_write_is_synced() -> None:
     cluster = after_a_power_cut("fsync")
     cluster.join(1)
     assert filled(cluster, 1)

@@ -1,4 +1,6 @@
-"""The hint store: one hint a key and home, merged; bounded in bytes; damage reported; counts that hold."""
+"""The hint store keeps one merged hint for each key and replica, is bounded in bytes, reports damage, and counts
+exactly.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +48,7 @@ class Bench:
         return sum(len(key) + len(value) for (space, key), value in self.engine.data.items() if space == Space.HINTS)
 
 
-def test_a_hint_is_packed_with_its_place_and_every_changed_bit_is_found() -> None:
+def test_a_hint_is_packed_with_its_key_and_every_flipped_bit_is_detected() -> None:
     stored_key = hint_key(3, KEY)
     assert split_hint_key(stored_key) == (3, KEY)
     hint = Hint(1, 9, b"body")
@@ -94,7 +96,7 @@ def test_counts_are_exact_and_survive_a_restart() -> None:
     assert (bench.store.by_replica, bench.store.size_bytes) == ({}, 0)
 
 
-def test_the_bound_on_bytes_is_exact_and_what_is_above_is_refused_and_counted() -> None:
+def test_the_byte_limit_is_exact_and_hints_above_it_are_refused_and_counted() -> None:
     probe = Bench()
     probe.keep(3)
     size = probe.store.size_bytes
@@ -130,7 +132,7 @@ def test_a_hint_that_was_written_to_meanwhile_is_not_removed() -> None:
     assert bench.store.by_replica == {}
 
 
-def test_pages_go_in_key_order_and_stay_within_one_home() -> None:
+def test_pages_go_in_key_order_and_stay_within_one_replica() -> None:
     bench = Bench()
     keys = [KEY + bytes([value]) for value in (9, 0, 255, 4)]
     for home in (2, 3, 4):
@@ -160,7 +162,7 @@ def test_a_damaged_hint_is_reported_never_used_and_replaced_by_the_next() -> Non
     assert (bench.store.by_replica[3].hints, bench.store.size_bytes) == (1, bench.stored_bytes())
 
 
-def test_what_is_held_is_merged_over_homes_and_the_actor_is_that_of_one_hint() -> None:
+def test_hints_are_merged_across_replicas_and_the_actor_is_that_of_one_hint() -> None:
     """Two hints of one key at one node: each has an actor of its own, and only the later one vouches for both."""
     bench = Bench()
     early, late, elsewhere = make_actor(1, 7), make_actor(1, 8), make_actor(2, 9)
@@ -177,7 +179,7 @@ def test_what_is_held_is_merged_over_homes_and_the_actor_is_that_of_one_hint() -
     assert bench.store.held([3], KEY, 3)[1] == 0, "this node has issued events that the hint did not know"
 
 
-def test_whether_anything_of_a_key_is_kept_is_known_in_the_same_turn() -> None:
+def test_a_new_hint_for_a_key_is_visible_in_the_same_loop_turn() -> None:
     bench = Bench()
     assert not bench.store.holds(KEY)
     bench.store.keep(3, KEY, record(7), 0, 0)
@@ -187,7 +189,7 @@ def test_whether_anything_of_a_key_is_kept_is_known_in_the_same_turn() -> None:
     assert not bench.store.holds(KEY)
 
 
-def test_a_page_may_be_of_one_partition() -> None:
+def test_a_page_can_be_limited_to_one_partition() -> None:
     bench = Bench()
     keys = [b"\x00\x01\x01ba", b"\x00\x01\x01bb", b"\x00\x02\x01ba"]
     for home in (3, 4):

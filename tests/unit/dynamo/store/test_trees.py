@@ -64,21 +64,21 @@ class Bench:
         assert self.trees.report()["ready"] == PARTITIONS
 
     def walk_past(self, count: int) -> None:
-        """Begin to make partition 1 anew, and stop behind the first `count` records."""
+        """Start to rebuild partition 1, and stop after the first `count` records."""
         self.trees.rebuild(1)
         while self.trees._unhashed[1] < KEYS[count - 1]:
             self.cluster.world.step()
         assert self.trees._unhashed[1] == KEYS[count - 1]
 
     def damage(self, key: bytes) -> Callable[[], None]:
-        """Flip a bit on the disk; the result mends it."""
+        """Flip a bit on the disk. Returns a function that repairs it."""
         data = self.cluster.engines[1].data
         whole = data[Space.DATA, key]
         data[Space.DATA, key] = whole[:-1] + bytes([whole[-1] ^ 1])
         return lambda: data.__setitem__((Space.DATA, key), whole)
 
     def read(self, key: bytes) -> bool:
-        """Is there a whole record?"""
+        """Return whether an intact record is stored."""
         try:
             return self.node.storage.records.read(key) is not None
         except DamagedRecord:
@@ -95,7 +95,7 @@ class Bench:
         return sorted(key for space, key in data if space == Space.META and key.startswith(b"tree:"))
 
     def exact(self) -> bool:
-        """Are all trees ready, and what the whole records on the disk make?"""
+        """Return whether all trees are ready, and match the intact records on the disk."""
         self.settle()
         return differing(self.node, digests_in(self.cluster.engines[1])) == []
 
@@ -136,7 +136,7 @@ def test_a_write_is_in_the_tree_in_the_same_turn(bench: Bench) -> None:
     assert bench.exact()
 
 
-def test_a_fresh_store_is_ready_at_once() -> None:
+def test_a_fresh_store_is_ready_immediately() -> None:
     bench = Bench()
     assert bench.trees.report() == {"partitions": PARTITIONS, "ready": PARTITIONS, "damaged_records": 0}
     assert bench.trees.schemes() == [1]
@@ -168,7 +168,7 @@ def test_a_record_that_replaced_a_damaged_one_counts_once_after_a_crash(bench: B
 
 @pytest.mark.parametrize("index", [0, 1])
 @pytest.mark.parametrize("spoil", ["missing", "flipped", "cut", "moved"])
-def test_a_spoilt_document_costs_a_walk_and_no_more(bench: Bench, index: int, spoil: str) -> None:
+def test_a_damaged_document_costs_only_one_scan(bench: Bench, index: int, spoil: str) -> None:
     bench.node.stop()
     data, key = bench.cluster.engines[1].data, bench.documents()[index]
     value = data.pop((Space.META, key))
@@ -192,7 +192,7 @@ def test_a_tree_that_was_not_ready_is_not_saved(bench: Bench) -> None:
     assert bench.exact()
 
 
-def test_damage_that_was_known_at_the_stop_is_looked_at_again(bench: Bench) -> None:
+def test_damage_that_was_known_at_the_stop_is_checked_again(bench: Bench) -> None:
     mend = bench.damage(KEYS[2])
     assert not bench.read(KEYS[2])
     bench.settle()
@@ -204,7 +204,7 @@ def test_damage_that_was_known_at_the_stop_is_looked_at_again(bench: Bench) -> N
     assert bench.exact()
 
 
-def test_a_store_that_cannot_take_the_trees_away_takes_no_writes(bench: Bench) -> None:
+def test_a_store_that_cannot_remove_its_saved_trees_accepts_no_writes(bench: Bench) -> None:
     bench.node.stop()
     bench.cluster.engines[1].data[Space.META, b"tree:head"] = b"damaged"
     bench.cluster.engines[1].failure = StorageError("Input/output error")
@@ -217,8 +217,8 @@ def test_a_store_that_cannot_take_the_trees_away_takes_no_writes(bench: Bench) -
 
 @pytest.mark.sources
 @pytest.mark.parametrize("written", range(5))
-def test_a_write_during_the_walk_counts_once(bench: Bench, written: int) -> None:
-    """Behind the walk, just where it is, and before it; written in the same turn, or long before the next step."""
+def test_a_write_during_the_scan_counts_once(bench: Bench, written: int) -> None:
+    """The key is behind, at or ahead of the scan, and is written in the same turn or long before the next step."""
     for turns in (0, 1):
         bench.walk_past(3)
         bench.write(KEYS[written], b"second")
@@ -227,14 +227,14 @@ def test_a_write_during_the_walk_counts_once(bench: Bench, written: int) -> None
         assert bench.exact()
 
 
-def test_a_step_sees_what_its_own_turn_has_queued(bench: Bench) -> None:
+def test_a_step_sees_writes_queued_in_its_own_loop_turn(bench: Bench) -> None:
     for key in (KEYS[0], KEYS[5], b"\x00\x01\x01b00", b"\x00\x01\x01cx"):
         bench.trees.rebuild(1)
         bench.write(key, b"queued, and not flushed when the first step runs")
         assert bench.exact()
 
 
-def test_a_removal_is_in_the_tree(bench: Bench) -> None:
+def test_a_removal_updates_the_tree(bench: Bench) -> None:
     records, commits = bench.node.storage.records, bench.node.storage.commits
     digest = records.previous(KEYS[1])[2]
     done: list[tuple[Any, bool]] = []
@@ -249,7 +249,7 @@ def test_a_removal_is_in_the_tree(bench: Bench) -> None:
 
 
 @pytest.mark.sources
-def test_a_removal_during_the_walk(bench: Bench) -> None:
+def test_a_removal_during_the_scan_is_counted_correctly(bench: Bench) -> None:
     records = bench.node.storage.records
     for place in (0, 2, 4):
         bench.walk_past(3) if place < 4 else bench.trees.rebuild(1)
@@ -258,7 +258,7 @@ def test_a_removal_during_the_walk(bench: Bench) -> None:
         bench.fill()
 
 
-def test_the_walk_waits_while_the_disk_is_failed(bench: Bench) -> None:
+def test_the_scan_waits_while_the_disk_has_failed(bench: Bench) -> None:
     bench.trees.rebuild(1)
     bench.node.read_only_mode.enter(Cause.DISK_FAILED, "the disk is full")
     bench.run(5_000)
@@ -283,7 +283,7 @@ def test_a_step_is_bounded_in_bytes(bench: Bench, monkeypatch: pytest.MonkeyPatc
 
 @pytest.mark.sources
 @pytest.mark.parametrize("walked", [0, 2, 4])
-def test_a_damaged_record_counts_as_absent_wherever_the_walk_is(bench: Bench, walked: int) -> None:
+def test_a_damaged_record_counts_as_absent_wherever_the_scan_is(bench: Bench, walked: int) -> None:
     if walked:
         bench.walk_past(walked)
     bench.damage(KEYS[2])
@@ -296,7 +296,7 @@ def test_a_damaged_record_counts_as_absent_wherever_the_walk_is(bench: Bench, wa
 
 
 @pytest.mark.parametrize("at_once", [False, True])
-def test_what_repair_writes_over_a_damaged_record_counts_again(bench: Bench, at_once: bool) -> None:
+def test_a_record_that_repair_writes_over_a_damaged_one_counts_again(bench: Bench, at_once: bool) -> None:
     bench.damage(KEYS[2])
     if not at_once:
         assert not bench.read(KEYS[2])
@@ -321,7 +321,7 @@ def test_a_record_that_can_be_read_again_counts_again(bench: Bench) -> None:
     assert bench.trees.report()["damaged_records"] == 0
 
 
-def test_a_damaged_record_that_is_cached_is_not_believed_after_the_walk_has_seen_it(
+def test_a_cached_damaged_record_is_ignored_once_the_scan_has_seen_it(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cached = Bench.__new__(Bench)
@@ -338,7 +338,7 @@ def test_a_damaged_record_that_is_cached_is_not_believed_after_the_walk_has_seen
 
 
 @pytest.mark.sources
-def test_more_damage_than_can_be_remembered_costs_walks_only(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_more_damage_than_can_be_tracked_costs_only_scans(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(trees_module, "DAMAGED_KEYS_MAX", 2)
     for key in KEYS[:5]:
         bench.damage(key)
@@ -378,7 +378,7 @@ def test_a_bucket_with_another_n_has_trees_of_its_own() -> None:
         assert differing(node, digests_in(cluster.engines[number])) == []
 
 
-def test_another_n_costs_no_walk_where_there_are_no_records_and_other_properties_none_at_all(bench: Bench) -> None:
+def test_a_new_n_needs_no_scan_without_records_and_other_properties_need_none(bench: Bench) -> None:
     cluster = SmallCluster(3, PARTITIONS)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"n": "2", "w": "1"}, reply))
     cluster.world.run(2)
@@ -392,4 +392,4 @@ def test_another_n_costs_no_walk_where_there_are_no_records_and_other_properties
 @pytest.mark.sources
 def test_a_tree_that_misses_a_removal_is_caught(bench: Bench) -> None:
     with caught("trees-do-not-hear-of-removals"):
-        test_a_removal_is_in_the_tree(bench)
+        test_a_removal_updates_the_tree(bench)

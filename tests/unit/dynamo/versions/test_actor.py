@@ -31,12 +31,12 @@ def test_an_actor_is_its_member_and_its_epoch(member: int, epoch: int) -> None:
 
 
 @pytest.mark.parametrize(("member", "epoch"), [(0, 1), (65_536, 1), (1, -1), (1, EPOCH_MASK + 1)])
-def test_what_does_not_fit_an_actor_is_our_bug(member: int, epoch: int) -> None:
+def test_values_that_do_not_fit_an_actor_raise_an_assertion(member: int, epoch: int) -> None:
     with pytest.raises(AssertionError):
         make_actor(member, epoch)
 
 
-def test_a_store_vouches_for_its_own_marker_from_the_floor_on() -> None:
+def test_a_store_trusts_its_own_marker_at_or_above_the_floor() -> None:
     assert vouches(make_actor(3, 10), 10, 3)
     assert vouches(make_actor(3, 11), 10, 3)
     assert not vouches(make_actor(3, 9), 10, 3), "from before an unclean stop"
@@ -81,7 +81,7 @@ def test_a_fresh_store_begins_above_every_epoch_of_its_former_incarnation() -> N
     assert first_epoch(NOW_MS + 2_000, 0) > former + 100_000
 
 
-def test_two_births_in_one_second_differ_by_the_random_bits_only() -> None:
+def test_two_stores_created_in_one_second_differ_only_by_the_random_bits() -> None:
     births = {first_epoch(NOW_MS, bits) for bits in range(1 << BIRTH_RANDOM_BITS)}
     assert len(births) == 1 << BIRTH_RANDOM_BITS
     assert max(births) < first_epoch(NOW_MS + 1_000, 0)
@@ -93,6 +93,6 @@ def test_epochs_last_for_decades() -> None:
 
 
 @pytest.mark.parametrize("wall_ms", [0, 1_577_836_799_999, 4_102_444_800_000])
-def test_a_store_is_not_born_by_a_clock_that_cannot_be_right(wall_ms: int) -> None:
+def test_no_store_is_created_with_an_implausible_clock(wall_ms: int) -> None:
     with pytest.raises(StartupError, match="Set the clock"):
         first_epoch(wall_ms, 0)

@@ -43,7 +43,7 @@ def values(record, now_ms=1_000):
     return [sibling.value for sibling in live_siblings(record, now_ms)]
 
 
-def test_the_history_of_the_papers_figure_3():
+def test_the_papers_figure_3_is_reproduced():
     x, y, z = Replica(1), Replica(2), Replica(3)
     x.put(b"D2", x.put(b"D1"))
     y.put(b"D3", context_of(x.record))

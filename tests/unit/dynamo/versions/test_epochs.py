@@ -27,7 +27,7 @@ class Store:
         return epochs
 
 
-def test_no_epoch_is_minted_twice_over_any_number_of_lives() -> None:
+def test_no_epoch_is_minted_twice_over_any_number_of_restarts() -> None:
     store = Store()
     minted: list[int] = []
     for _ in range(5):
@@ -68,14 +68,14 @@ def test_the_floor_rises_only_after_a_stop_that_may_have_lost_writes() -> None:
     assert store.open(may_have_lost_writes=False).floor == raised, "the floor is kept"
 
 
-def test_a_failed_reservation_fences() -> None:
+def test_a_failed_reservation_fences_the_node() -> None:
     store = Store()
     store.engine.failure = StorageError("No space left on device")
     store.open()
     assert store.failures
 
 
-def test_epochs_of_another_cluster_are_passed_over_without_a_pause() -> None:
+def test_epochs_of_another_cluster_are_skipped_without_a_pause() -> None:
     """Puts go on while the disk reserves the new epochs."""
     store = Store()
     epochs = store.open()

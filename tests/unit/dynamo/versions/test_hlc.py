@@ -15,7 +15,7 @@ HOUR_MS = 3_600_000
 walls = st.integers(NOW_MS - 2 * HOUR_MS, NOW_MS + 2 * HOUR_MS) | st.sampled_from([0, NOW_MS, 2 * NOW_MS])
 
 
-def test_a_tick_is_the_wall_clock_when_that_moves() -> None:
+def test_a_tick_follows_the_wall_clock_when_that_advances() -> None:
     clock = HybridLogicalClock(SKEW_MAX_MS)
     assert clock.tick(NOW_MS) == NOW_MS << LOGICAL_BITS
     assert clock.tick(NOW_MS + 1) == NOW_MS + 1 << LOGICAL_BITS
@@ -67,7 +67,7 @@ def test_an_older_time_of_a_peer_changes_nothing() -> None:
 
 @examples(25)
 @given(st.lists(st.tuples(st.integers(0, 2), walls, st.integers(0, 9), st.booleans()), max_size=40))
-def test_an_event_is_later_than_all_it_has_seen_whatever_the_wall_clocks_do(
+def test_an_event_is_later_than_all_that_it_has_seen_whatever_the_wall_clocks_do(
     steps: list[tuple[int, int, int, bool]],
 ) -> None:
     """Three clocks; each step observes or follows a time that any of them made, then ticks on its own."""

@@ -30,7 +30,7 @@ from tests.unit.metadata.paxos.votes import chain, decide, refusal, ring, save, 
 # --- Nothing leaves before it is durable ---------------------------------------------------------------------------
 
 
-def test_a_reply_is_not_to_be_had_before_its_state_was_taken() -> None:
+def test_a_reply_is_not_available_before_its_state_was_mistaken_for_writing() -> None:
     one = ring(1)
     voter = chain(2, one)
     held = voter.on_prepare(1, rc.Prepare(one.id, Ballot(1, 1)))
@@ -41,7 +41,7 @@ def test_a_reply_is_not_to_be_had_before_its_state_was_taken() -> None:
     assert held.saved() == rc.Promise(one.id, Ballot(1, 1), None)
 
 
-def test_a_repeated_question_waits_for_the_same_write() -> None:
+def test_a_repeated_request_waits_for_the_same_write() -> None:
     one, question = ring(1), rc.Prepare(ring(1).id, Ballot(1, 1))
     voter = chain(2, one)
     first = voter.on_prepare(1, question)
@@ -74,7 +74,7 @@ def test_a_ring_counts_as_confirmed_once_it_is_durable() -> None:
     assert node.news_for(two.id) is None
 
 
-def test_a_ring_that_is_known_and_not_durable_yet_is_waited_for() -> None:
+def test_a_known_ring_that_is_not_durable_yet_is_awaited() -> None:
     one, two = ring(1), ring(2)
     node = chain(2, one)
     first, again = node.learn(two), node.learn(two)
@@ -97,7 +97,7 @@ def test_the_durable_state_survives_its_encoding() -> None:
 # --- Voting --------------------------------------------------------------------------------------------------------
 
 
-def test_a_promise_binds_and_tells_the_vote_that_was_given() -> None:
+def test_a_promise_is_binding_and_reports_the_earlier_vote() -> None:
     one, two, other = ring(1), ring(2, body=b"a"), ring(2, body=b"b")
     voter = chain(2, one)
     vote(voter, one, Ballot(1, 1), two)
@@ -109,7 +109,7 @@ def test_a_promise_binds_and_tells_the_vote_that_was_given() -> None:
     assert voter.unfinished == two
 
 
-def test_a_voter_votes_on_what_follows_its_newest_ring_and_on_nothing_else() -> None:
+def test_a_voter_votes_only_on_the_successor_of_its_newest_ring() -> None:
     one, two, three = ring(1), ring(2), ring(3)
     voter = chain(2, two)
     told = refusal(voter.on_prepare(1, rc.Prepare(one.id, Ballot(9, 1))), Reason.OUTDATED)
@@ -145,7 +145,7 @@ def test_a_voter_that_is_behind_catches_up_and_votes_in_one_write() -> None:
         (1, rc.Accept(ring(1).id, Ballot(1, 1), msgspec.structs.replace(ring(2), cluster_id="d" * 32))),
     ],
 )
-def test_what_no_honest_proposer_sends_changes_nothing(sender: int, message: Any) -> None:
+def test_invalid_proposals_change_nothing(sender: int, message: Any) -> None:
     voter = chain(2, ring(1))
     with pytest.raises(PeerError):
         voter.on_prepare(sender, message) if isinstance(message, rc.Prepare) else voter.on_accept(sender, message)
@@ -190,7 +190,7 @@ def test_the_highest_vote_among_the_promises_is_proposed() -> None:
     ]
 
 
-def test_only_voters_of_the_base_count_each_once_and_for_this_attempt() -> None:
+def test_only_voters_of_the_base_ring_count_once_each_and_for_this_attempt() -> None:
     proposer = attempt()
     base, ballot = proposer.base.id, proposer.ballot
     useless: list[tuple[int, rc.Reply]] = [
@@ -225,7 +225,7 @@ def test_an_attempt_is_outbid_when_too_few_voters_are_left() -> None:
     assert again.ballot == Ballot(8, 1)
 
 
-def test_an_attempt_upon_an_old_ring_ends_with_the_newer_one() -> None:
+def test_an_attempt_on_an_old_ring_ends_with_the_newer_one() -> None:
     proposer = attempt()
     refused = rc.Refusal(proposer.base.id, proposer.ballot, Reason.OUTDATED, ring=ring(4))
     proposer.on_reply(2, refused)
@@ -247,7 +247,7 @@ def test_a_refusal_with_a_ring_that_is_not_newer_is_only_a_refusal(told: RingVal
 
 
 @pytest.mark.parametrize("told", [ring(1), ring(9, ()), FOREIGN])
-def test_a_recollection_is_told_of_newer_rings_only(told: RingValue) -> None:
+def test_a_recovering_voter_is_sent_only_newer_rings(told: RingValue) -> None:
     recovery = RecoveryRound(1, ring(1), 1)
     recovery.on_answer(2, rc.RecoveryAnswer(ring(1).id, 1, False, ring(5)))
     recovery.on_answer(3, rc.RecoveryAnswer(ring(1).id, 1, False, ring(4)))
@@ -281,7 +281,7 @@ def test_a_restart_does_not_use_a_ballot_again() -> None:
     assert save(node.begin(ring(2, body=b"beside"))).ballot > ballot
 
 
-def test_who_may_not_propose_is_told_what_to_do() -> None:
+def test_a_member_that_may_not_propose_gets_advice() -> None:
     with pytest.raises(CallerError, match="plan the change anew"):
         chain(1, ring(2)).begin(ring(2))
     for node in (chain(1, ring(1), Memory.LOST), chain(4, ring(1)), chain(1, ring(1), Memory.ABSTAINING)):
@@ -289,7 +289,7 @@ def test_who_may_not_propose_is_told_what_to_do() -> None:
             node.begin(ring(2))
 
 
-def test_two_joins_at_once_both_come_to_pass() -> None:
+def test_two_concurrent_joins_both_succeed() -> None:
     one = ring(1)
     chains = {number: chain(number, one) for number in (1, 2, 3, 4, 5)}
     four = decide(chains, 1, ring(2, (1, 2, 3, 4)))
@@ -330,7 +330,7 @@ def test_rings_are_ordered_by_force_and_then_by_version_and_gaps_do_not_matter()
     assert node.ring == ring(5, forced=1)
 
 
-def test_a_fork_is_kept_and_told_of_until_somebody_forces_again() -> None:
+def test_a_fork_is_kept_and_reported_until_another_force() -> None:
     ours, theirs = ring(5, (1,), b"ours", forced=1), ring(5, (2,), b"theirs", forced=1)
     node = chain(1, ours)
     assert save(node.learn(theirs)) is Verdict.FORKED
@@ -352,7 +352,7 @@ def test_force_outranks_and_is_served_once_it_is_durable() -> None:
             node.force(wrong)
 
 
-def test_who_asks_upon_an_older_ring_hears_of_a_forced_one_after_the_disk_does() -> None:
+def test_a_request_on_an_older_ring_learns_of_a_forced_one_only_once_it_is_durable() -> None:
     four, forced = ring(4), ring(5, forced=1)
     node = chain(1, four)
     node.force(forced)
@@ -374,4 +374,4 @@ def test_a_proposer_that_ignores_votes_is_caught() -> None:
 @pytest.mark.sources
 def test_a_voter_that_stores_no_vote_is_caught() -> None:
     with caught("a-voter-does-not-note-its-vote"):
-        test_a_promise_binds_and_tells_the_vote_that_was_given()
+        test_a_promise_is_binding_and_reports_the_earlier_vote()

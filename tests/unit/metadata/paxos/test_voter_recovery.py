@@ -42,14 +42,14 @@ def test_a_wiped_voter_abstains_on_the_ring_it_knows_and_votes_on_the_next() -> 
     assert isinstance(save(wiped.on_prepare(2, rc.Prepare(two.id, Ballot(1, 2)))), rc.Promise)
 
 
-def test_without_recollection_no_number_of_rings_brings_the_vote_back() -> None:
+def test_without_recovery_no_number_of_rings_restores_the_vote() -> None:
     wiped = chain(1, ring(1), Memory.LOST)
     save(wiped.learn(ring(2)))
     save(wiped.learn(ring(3)))
     refusal(wiped.on_prepare(2, rc.Prepare(ring(3).id, Ballot(1, 2))), Reason.ABSTAINS)
 
 
-def test_a_wiped_voter_does_not_believe_a_peer_that_lags() -> None:
+def test_a_wiped_voter_does_not_trust_a_lagging_peer() -> None:
     """The voter voted on top of ring 2, lost its disk, and first hears of ring 1. Abstaining only there would be
     unsafe."""
     one, two = ring(1), ring(2)
@@ -71,7 +71,7 @@ def test_a_wiped_voter_does_not_believe_a_peer_that_lags() -> None:
 
 
 @pytest.mark.parametrize(("voters", "needed"), [(2, 1), (3, 2), (4, 2), (5, 3)])
-def test_as_many_must_remember_as_meet_every_majority(voters: int, needed: int) -> None:
+def test_enough_voters_must_remember_to_intersect_every_majority(voters: int, needed: int) -> None:
     one = ring(1, tuple(range(1, voters + 1)))
     wiped = chain(1, one, Memory.LOST)
     for count in range(1, voters):
@@ -92,7 +92,7 @@ def founded(voters: tuple[int, ...] = (1, 2, 3)) -> dict[int, RingChain]:
 
 
 @pytest.mark.parametrize("voters", [(1,), (1, 2), (1, 2, 3), (1, 2, 3, 4, 5)])
-def test_a_new_cluster_in_which_nobody_remembers_anything_comes_to_vote(voters: tuple[int, ...]) -> None:
+def test_a_new_cluster_without_any_stored_votes_starts_to_vote(voters: tuple[int, ...]) -> None:
     chains = founded(voters)
     two, three = ring(2, voters), ring(3, voters)
     assert decide(chains, 1, two) == two
@@ -102,7 +102,7 @@ def test_a_new_cluster_in_which_nobody_remembers_anything_comes_to_vote(voters: 
     assert decide(chains, voters[-1], three) == three
 
 
-def test_a_cluster_is_not_taken_for_new_before_all_others_have_said_that_they_remember_nothing() -> None:
+def test_a_cluster_counts_as_new_only_once_all_others_report_no_stored_votes() -> None:
     one = ring(1)
     wiped = chain(1, one, Memory.LOST)
     lost = chain(2, one, Memory.LOST)
@@ -113,7 +113,7 @@ def test_a_cluster_is_not_taken_for_new_before_all_others_have_said_that_they_re
     assert (found.memory, found.heard) == (Memory.FOUNDING, 2)
 
 
-def test_a_wiped_voter_votes_at_once_when_all_others_remember_and_nothing_is_under_way() -> None:
+def test_a_wiped_voter_votes_immediately_if_all_others_remember_and_no_vote_is_in_progress() -> None:
     """Otherwise it would have no vote until the next ring, and one more lost disk would cost the majority."""
     one, two = ring(1), ring(2)
     chains = {number: chain(number, one) for number in (2, 3)}
@@ -127,7 +127,7 @@ def test_a_wiped_voter_votes_at_once_when_all_others_remember_and_nothing_is_und
     assert decide({1: wiped, 2: chains[2], 3: chain(3, one, Memory.LOST)}, 1, two) == two
 
 
-def test_a_voter_that_abstains_is_asked_and_asks_until_all_are_quiet() -> None:
+def test_an_abstaining_voter_keeps_asking_until_no_vote_is_in_progress() -> None:
     one = ring(1, (1, 2, 3, 4, 5))
     wiped = chain(1, one, Memory.LOST)
     others = [chain(number, one) for number in (2, 3, 4, 5)]
@@ -143,7 +143,7 @@ def test_a_voter_that_abstains_is_asked_and_asks_until_all_are_quiet() -> None:
     assert recover_voter(chain(1, one, Memory.LOST), forgetful).memory is Memory.RECOVERED
 
 
-def test_a_member_without_a_vote_recollects_as_well() -> None:
+def test_a_member_without_a_vote_recovers_as_well() -> None:
     """A joining node that lost its disk during its plan is no voter, but still asks all voters."""
     one = ring(1)
     wiped = chain(9, one, Memory.LOST)
@@ -152,7 +152,7 @@ def test_a_member_without_a_vote_recollects_as_well() -> None:
     assert recover_voter(wiped, chains).memory is Memory.RECOVERED
 
 
-def test_members_that_were_all_set_back_to_the_midst_of_a_vote_come_to_vote() -> None:
+def test_members_that_were_all_restored_to_the_middle_of_a_vote_start_to_vote() -> None:
     """They must behave like a new cluster, or each would wait forever for the old votes to be settled."""
     one = ring(1)
     chains = {number: chain(number, one) for number in (1, 2, 3)}
@@ -165,7 +165,7 @@ def test_members_that_were_all_set_back_to_the_midst_of_a_vote_come_to_vote() ->
     assert decide(chains, 3, ring(2)) == ring(2)
 
 
-def test_who_votes_in_a_new_cluster_remembers_what_it_accepted() -> None:
+def test_a_voter_in_a_new_cluster_remembers_what_it_accepted() -> None:
     chains = founded()
     vote(chains[2], ring(1), Ballot(1, 2), ring(2, body=b"accepted"))
     wiped = chain(1, ring(1), Memory.LOST)
@@ -174,7 +174,8 @@ def test_who_votes_in_a_new_cluster_remembers_what_it_accepted() -> None:
 
 
 def test_a_vote_that_was_lost_cannot_count_beside_a_second_one() -> None:
-    """1 votes for 2's ring, loses its disk while the answer is on its way, and would vote for 3's ring, too."""
+    """Voter 1 votes for 2's ring, loses its disk while the answer is in flight, and could then vote for 3's ring
+    too."""
     chains = founded()
     one, ours, theirs = ring(1), ring(2, body=b"ours"), ring(2, body=b"theirs")
     proposer: Proposer = save(chains[2].begin(ours))
@@ -230,7 +231,7 @@ def test_a_lone_voter_votes_at_once_unless_it_turns_out_that_it_was_one_of_many(
     assert decide({1: wiped}, 1, ring(3, (1,), forced=1)).version == 3
 
 
-def test_answers_of_the_forgetful_of_strangers_and_to_earlier_questions_do_not_count() -> None:
+def test_answers_from_wiped_voters_strangers_and_earlier_requests_do_not_count() -> None:
     one = ring(1, (1, 2, 3))
     wiped = chain(1, one, Memory.LOST)
     forgetful = [chain(2, one, Memory.LOST), chain(3, one, Memory.ABSTAINING)]
@@ -243,7 +244,7 @@ def test_answers_of_the_forgetful_of_strangers_and_to_earlier_questions_do_not_c
     assert recovery.done
 
 
-def test_a_recollection_upon_a_ring_that_was_left_changes_nothing() -> None:
+def test_a_recovery_reply_for_an_outdated_ring_changes_nothing() -> None:
     one = ring(1)
     wiped = chain(1, one, Memory.LOST)
     recovery = recover_voter(wiped, [chain(2, one), chain(3, one)])
@@ -252,7 +253,7 @@ def test_a_recollection_upon_a_ring_that_was_left_changes_nothing() -> None:
     assert wiped.memory is Memory.LOST
 
 
-def test_a_forced_ring_is_recalled_anew() -> None:
+def test_a_forced_ring_needs_a_new_recovery() -> None:
     """A forced ring may predate the loss of the disk, so the voter may have voted on top of it."""
     wiped = chain(1, ring(1), Memory.RECOVERED)
     memories = []
@@ -279,7 +280,7 @@ def test_a_forced_ring_may_be_forgotten_where_not_all_have_answered() -> None:
 
 
 @pytest.mark.parametrize(("answering", "memory"), [((3, 4, 5), Memory.LOST), ((1, 3, 4, 5, 6), Memory.RECOVERED)])
-def test_what_all_have_answered_is_kept_through_the_rings_that_follow(
+def test_a_recovery_that_all_have_answered_is_kept_through_later_rings(
     answering: tuple[int, ...], memory: Memory
 ) -> None:
     """A forced ring that leaves out what was decided after the loss may be as old as the ring before that."""
@@ -295,7 +296,7 @@ def test_what_all_have_answered_is_kept_through_the_rings_that_follow(
         assert wiped.memory is expected, "whatever is forced upon a forced ring is worth no less"
 
 
-def test_a_forced_ring_of_a_base_before_the_one_that_was_recollected_is_recalled_anew() -> None:
+def test_a_ring_forced_on_a_base_before_the_recovered_one_needs_a_new_recovery() -> None:
     three = ring(3)
     for base, memory in ((ring(2), Memory.LOST), (three, Memory.RECOVERED), (ring(9), Memory.RECOVERED)):
         wiped = chain(1, three, Memory.LOST)
@@ -304,7 +305,7 @@ def test_a_forced_ring_of_a_base_before_the_one_that_was_recollected_is_recalled
         assert wiped.memory is memory
 
 
-def test_who_founded_a_cluster_knows_a_ring_forced_upon_it_or_upon_the_next_one() -> None:
+def test_a_founder_accepts_a_ring_forced_on_its_first_ring_or_the_next_one() -> None:
     for version, memory in ((1, Memory.RECOVERED), (2, Memory.RECOVERED), (3, Memory.LOST)):
         node = founded()[2]
         save(node.learn(forced_upon(ring(version), (1, 2))))

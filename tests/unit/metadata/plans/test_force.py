@@ -31,7 +31,7 @@ def test_a_member_moves_in_one_version_and_nothing_else_changes() -> None:
     assert (after.departed, after.last_number) == ([], 3)
 
 
-def test_a_member_moves_while_a_plan_is_under_way_and_the_plan_goes_on() -> None:
+def test_a_member_moves_during_a_plan_and_the_plan_continues() -> None:
     ring = ring_of(3)
     first = start(ring, plan_weight(ring, [2], 3, [DEFAULT]))
     there = msgspec.structs.replace(first.member(2), peer_address="elsewhere:7600")
@@ -44,7 +44,7 @@ def test_a_member_moves_while_a_plan_is_under_way_and_the_plan_goes_on() -> None
     assert abort(after).member(2) == msgspec.structs.replace(there, weight=1), "what the plan gave is taken back"
 
 
-def test_a_move_is_refused_if_it_is_another_change() -> None:
+def test_a_move_that_also_changes_something_else_is_refused() -> None:
     ring = ring_of(3)
     refusals = [
         ("already has this name and these addresses", member(2)),
@@ -63,7 +63,7 @@ def test_a_move_is_refused_if_it_is_another_change() -> None:
 # Force.
 
 
-def test_a_forced_ring_goes_on_without_those_that_are_lost() -> None:
+def test_a_forced_ring_omits_the_lost_members() -> None:
     ring = ring_of(5)
     forced, warnings = plan_force(ring, [5, 4, 3], [DEFAULT])
     version = ring.version + FORCED_VERSIONS
@@ -84,7 +84,7 @@ def test_a_forced_ring_goes_on_without_those_that_are_lost() -> None:
     assert last.last_number == 5
 
 
-def test_nobody_waits_for_those_that_a_forced_ring_leaves_out() -> None:
+def test_no_node_waits_for_members_that_a_forced_ring_omits() -> None:
     forced, _ = plan_force(ring_of(5, 64), [4, 5], [DEFAULT])
     numbers = (1, 2, 3)
     at = forced.version
@@ -95,7 +95,7 @@ def test_nobody_waits_for_those_that_a_forced_ring_leaves_out() -> None:
     assert may_advance(JointPlacements(second), dict.fromkeys(numbers, at + 1), filled, [DEFAULT]) is None
 
 
-def test_a_plan_under_way_ends_with_the_side_that_is_read_when_a_ring_is_forced() -> None:
+def test_forcing_a_ring_ends_a_plan_on_the_side_that_serves_reads() -> None:
     ring = ring_of(4)
     first = start(ring, plan_replace(ring, [4], [member(5)], [DEFAULT]))
     early, _ = plan_force(first, [3, 5], [DEFAULT])
@@ -111,7 +111,7 @@ def test_a_plan_under_way_ends_with_the_side_that_is_read_when_a_ring_is_forced(
     assert [one.number for one in through(late).members] == [1, 2, 5]
 
 
-def test_who_had_stopped_for_good_before_is_lost_as_well() -> None:
+def test_a_member_that_had_stopped_for_good_counts_as_lost_too() -> None:
     ring = ring_of(5)
     first = start(ring, plan_leave(ring, [2], [DEFAULT], stopped=True))
     forced, _ = plan_force(first, [3], [DEFAULT])
@@ -119,7 +119,7 @@ def test_who_had_stopped_for_good_before_is_lost_as_well() -> None:
     assert voters(forced) == (1, 4, 5)
 
 
-def test_a_forced_ring_that_nobody_would_be_left_for_is_refused() -> None:
+def test_a_forced_ring_without_members_is_refused() -> None:
     ring = ring_of(3)
     for text, lost in (("all members would be lost", [1, 2, 3]), ("number 9", [2, 9]), ("name the members", [])):
         with pytest.raises(CallerError, match=text):

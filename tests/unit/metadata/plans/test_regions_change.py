@@ -65,7 +65,7 @@ def test_plans_within_one_region_have_no_consequences_for_regions() -> None:
 
 
 @pytest.mark.slow
-def test_a_region_does_not_leave_as_long_as_it_alone_keeps_a_bucket() -> None:
+def test_a_region_cannot_leave_while_it_alone_stores_a_bucket() -> None:
     cluster = MembershipCluster(6, regions=["eu", "us"])
     cluster.stock()
     leaving = MembershipChange("leave", region="eu")
@@ -98,7 +98,7 @@ def test_a_region_does_not_leave_if_the_others_are_too_small_for_the_data() -> N
     )
 
 
-def test_regions_that_are_not_there_are_refused_by_their_name() -> None:
+def test_unknown_regions_are_refused_with_their_name() -> None:
     cluster = with_waiting_region()
     assert "no node in region 'ap' is waiting to join (waiting nodes: n4 in us" in refusal(
         cluster, MembershipChange("join", region="ap")
@@ -141,7 +141,7 @@ def test_a_region_that_is_lost_for_good_is_removed_as_a_whole() -> None:
     cluster.check_data(KEYS, lambda key: b"v-" + key)
 
 
-def test_a_bucket_that_moves_to_another_region_says_so_until_it_is_there() -> None:
+def test_a_bucket_that_moves_to_another_region_reports_that_until_it_has_arrived() -> None:
     cluster = MembershipCluster(6, regions=["eu", "us"])
     cluster.in_haste = False
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"carts", {"regions": "us"}, reply))

@@ -47,7 +47,7 @@ def test_each_risk_is_named_with_its_remedy() -> None:
     assert found(cluster("abc", BucketTable(1)))[0][2] == "Run `quorate bucket set --defaults n=default`."
 
 
-def test_what_is_told_to_do_helps() -> None:
+def test_following_the_advice_removes_the_risk() -> None:
     for table in (BucketTable(1), BucketTable(defaults=BucketSettings(w=1))):
         present = cluster("abc", table)
         name, _, value = found(present)[0][2].strip("`.").split()[-1].partition("=")
@@ -85,8 +85,8 @@ def test_status_warns_until_a_lost_disk_is_filled() -> None:
     assert warnings() == []
 
 
-def test_an_n_that_was_set_by_hand_is_taken_back() -> None:
-    """Nodes on one machine count as one host here, and each by itself for the default n."""
+def test_an_explicitly_set_n_can_be_reset() -> None:
+    """Nodes on one machine count as one host here, but separately for the default n."""
     table = BucketTable(2, defaults=BucketSettings(n=1))
     for hosts in ("aa", "ab"):
         assert found(cluster(hosts, table)) == [
@@ -94,7 +94,7 @@ def test_an_n_that_was_set_by_hand_is_taken_back() -> None:
         ]
 
 
-def test_buckets_that_ask_for_more_nodes_than_are_left() -> None:
+def test_buckets_that_need_more_nodes_than_remain_are_reported() -> None:
     table = BucketTable(
         buckets={b"most": BucketSettings(n=3, r=1, w=3), b"one": BucketSettings(n=1), b"w": BucketSettings(w=1)}
     )

@@ -46,7 +46,7 @@ def test_a_join_goes_through_three_versions() -> None:
     assert (third.last_number, third.departed) == (4, [])
 
 
-def test_a_staged_ring_travels_and_is_stored_whole() -> None:
+def test_a_staged_ring_is_sent_and_stored_completely() -> None:
     ring = start(ring_of(4), plan_leave(ring_of(4), [2], [DEFAULT], stopped=True))
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(ring), type=StagedRing) == ring
 
@@ -61,7 +61,7 @@ def test_a_leaver_takes_part_until_the_end_and_has_departed_then() -> None:
     assert 2 not in last.owners
 
 
-def test_a_number_is_not_given_again_after_its_member_has_left() -> None:
+def test_a_number_is_not_reused_after_its_member_has_left() -> None:
     ring = ring_of(4)
     gone = through(start(ring, plan_leave(ring, [4], [DEFAULT])))
     heavier = through(start(gone, plan_weight(gone, [1], 2, [DEFAULT])))
@@ -86,7 +86,7 @@ def test_a_newcomer_that_never_connected_has_not_departed() -> None:
     assert back.departed == [], "it may try again"
 
 
-def test_a_plan_that_is_read_already_only_goes_forward() -> None:
+def test_a_plan_cannot_be_aborted_once_reads_have_moved() -> None:
     ring = ring_of(3)
     reading_new = next_stage(start(ring, plan_join(ring, [member(4)], [DEFAULT])))
     with pytest.raises(CallerError, match="can no longer be aborted"):
@@ -103,7 +103,7 @@ def test_a_change_that_moves_no_replica_is_one_version() -> None:
     assert plan.moves == [] and plan.copied == {3: 0}
 
 
-def test_owners_that_move_where_all_are_replicas_go_through_stages_all_the_same() -> None:
+def test_moving_owners_goes_through_stages_even_if_all_members_are_replicas() -> None:
     """With n=3, nothing moves among three nodes, but a bucket with n=1 may be created at any time."""
     ring = ring_of(3)
     plan = plan_weight(ring, [2], 2, [DEFAULT])
@@ -128,7 +128,7 @@ def test_a_plan_says_what_moves() -> None:
     assert shares[4].copies[1] == (0, 16) and plan.warnings == []
 
 
-def test_equal_changes_are_one_plan_and_others_are_not() -> None:
+def test_equal_changes_give_the_same_plan_and_others_do_not() -> None:
     ring = ring_of(4)
     ids = [
         plan_leave(ring, [2], [DEFAULT]).id,
@@ -140,7 +140,7 @@ def test_equal_changes_are_one_plan_and_others_are_not() -> None:
     assert plan_leave(ring, [2], [DEFAULT]).id == ids[0]
 
 
-def test_a_plan_holds_for_one_version_of_the_ring() -> None:
+def test_a_plan_is_valid_for_one_version_of_the_ring() -> None:
     """Two joins at once: the second is planned again when the first has finished."""
     ring = ring_of(3)
     one, other = plan_join(ring, [member(4)], [DEFAULT]), plan_join(ring, [member(5)], [DEFAULT])
@@ -165,7 +165,7 @@ def on_host(number: int, host: str) -> Member:
     return msgspec.structs.replace(member(number), host=host)
 
 
-def test_what_is_refused() -> None:
+def test_invalid_changes_are_refused() -> None:
     ring = ring_of(3)
     four = joined(ring, 4)
     gone = through(start(four, plan_leave(four, [2], [DEFAULT])))
@@ -200,20 +200,20 @@ def test_a_small_cluster_may_grow_although_it_is_short_of_hosts() -> None:
     assert plan_join(ring, [on_host(3, "h1")], [DEFAULT]).moves
 
 
-def test_what_only_a_stopped_member_has_is_told() -> None:
+def test_data_that_only_a_stopped_member_has_is_reported() -> None:
     ring = ring_of(4)
     plan = plan_replace(ring, [2], [member(5)], [Quorum(1, 1, 1), DEFAULT], stopped=True)
     assert plan.warnings == [f"in buckets with n=1, all data of {ring.owners.count(2)} partitions is lost with n2"]
 
 
-def test_a_plan_says_what_goes_from_whom_to_whom() -> None:
+def test_a_plan_lists_the_source_and_target_of_each_transfer() -> None:
     ring = ring_of(3, 64)
     flows = plan_join(ring, [member(4)], [DEFAULT]).flows()
     assert list(flows) == [(1, 4), (2, 4), (3, 4)] and sum(flows.values()) == 16
     assert plan_replace(ring, [2], [member(4)], [DEFAULT]).flows() == {(2, 4): ring.owners.count(2)}
 
 
-def test_other_changes_upon_one_ring_are_other_plans() -> None:
+def test_different_changes_on_one_ring_give_different_plans() -> None:
     ring = ring_of(4)
     elsewhere = msgspec.structs.replace(member(5), peer_address="p:2")
     ids = [
@@ -239,7 +239,7 @@ def test_a_member_of_twice_the_weight_carries_twice_as_much(count: int) -> None:
 # What the next stage waits for.
 
 
-def test_what_is_waited_for_is_said() -> None:
+def test_a_plan_reports_what_it_waits_for() -> None:
     first, second = chain((1, 2, 3), (4, 1, 2))[1:3]
     names = {number: f"n{number}" for number in range(1, 5)}
     placements = JointPlacements(first)
@@ -265,7 +265,7 @@ def test_what_is_waited_for_is_said() -> None:
         (Waiting("confirmation", (3, 9), 1, 7), "7 partitions wait until 1 of n3, member 9 confirms the ring"),
     ],
 )
-def test_it_is_said_in_plain_words_of_one_and_of_several(waiting: Waiting, text: str) -> None:
+def test_waits_are_worded_correctly_for_one_and_for_several(waiting: Waiting, text: str) -> None:
     assert waiting.text({3: "n3", 4: "n4", 5: "n5"}) == text
 
 
@@ -277,7 +277,7 @@ def test_the_smallest_quorums_in_use_decide_and_readers_without_a_promise_do_not
     assert waiting is not None and waiting.members == (3,)
 
 
-def test_a_newcomer_is_compared_with_everybody_in_reach_and_waits_for_enough() -> None:
+def test_a_newcomer_is_compared_with_all_reachable_replicas_and_waits_for_enough() -> None:
     placed = JointPlacements(chain((1, 2, 3), (4, 1, 2))[1]).of(0, 3)
     assert sources_awaited(placed.sides[0], [], [], [], [DEFAULT]) == [1, 2, 3]
     assert sources_awaited(placed.sides[0], [1, 2], [], [], [DEFAULT]) == [3], "3 can be asked, so it is"
@@ -290,7 +290,7 @@ def test_a_newcomer_is_compared_with_everybody_in_reach_and_waits_for_enough() -
 
 
 @pytest.mark.parametrize("n", [1, 2, 3, 4, 5])
-def test_a_copy_is_filled_when_it_has_every_write_that_is_left(n: int) -> None:
+def test_a_copy_is_filled_when_it_has_every_surviving_write(n: int) -> None:
     """Tries every W, every set of replicas that lost their copies, and every set that may hold a write."""
     replicas = tuple(range(1, n + 1))
     subsets = [chosen for size in range(n + 1) for chosen in combinations(replicas, size)]
@@ -324,8 +324,9 @@ DECIDE = ("decide", 0, 0)
 TO_READ_NEW = [DECIDE, *[("adopt", node, 1) for node in (1, 2, 3, 4)], ("compare", 4, 1), ("compare", 4, 2), DECIDE]
 
 
-def test_a_write_that_is_late_ends_on_a_quorum_of_the_new_replicas_or_is_not_acknowledged() -> None:
-    """scylladb#5252: a write sent by the old ring arrives during the switch, and counts where nobody reads."""
+def test_a_late_write_reaches_a_quorum_of_the_new_replicas_or_is_not_acknowledged() -> None:
+    """scylladb#5252: a write sent under the old ring arrives during the switch, and counts on a replica that is not
+    read."""
     model = Model(chain((1, 2, 3), (4, 1, 2)), DEFAULT)
     state = play(model, model.start((0, 0)), ("deliver", 0, 3), ("deliver", 0, 2), *TO_READ_NEW)
     _, accepted, held = state.writes[0]
@@ -335,7 +336,7 @@ def test_a_write_that_is_late_ends_on_a_quorum_of_the_new_replicas_or_is_not_ack
         assert model.step(state, ("deliver", 1, node)) is None, "the late one is refused as stale"
 
 
-def test_who_reads_by_the_old_ring_sees_what_was_written_by_the_new_or_gets_no_answer() -> None:
+def test_a_read_by_the_old_ring_sees_writes_by_the_new_one_or_fails() -> None:
     """scylladb#6128."""
     model = Model(chain((1, 2, 3), (4, 1, 2)), DEFAULT)
     state = play(model, model.start((3,)), *TO_READ_NEW)
@@ -377,7 +378,7 @@ def joint_put_of_four(dead: tuple[int, ...]) -> int:
     return max(tally.on_acknowledged(node) for node in list(tally.awaited))
 
 
-def test_the_joiner_dies_and_writes_go_on() -> None:
+def test_writes_continue_if_the_joining_node_dies() -> None:
     """scylladb#4488."""
     for strict in (True, False):
         assert joint_put(strict, dead=()) == SUCCEED
@@ -408,7 +409,7 @@ def test_no_two_replicas_on_one_host_at_any_stage() -> None:
                 assert len({hosts[number] for number in side}) == 3
 
 
-def test_lists_are_full_at_every_step_of_a_join_and_nobody_coordinates_unfilled() -> None:
+def test_preference_lists_are_full_at_every_step_of_a_join_and_no_unfilled_node_coordinates() -> None:
     """riak_core#228: the preference list was empty just after a join."""
     ring = ring_of(3)
     reading_old = start(ring, plan_join(ring, [member(4)], [DEFAULT]))

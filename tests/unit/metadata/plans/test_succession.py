@@ -76,7 +76,7 @@ def test_copies_never_become_fewer_automatically() -> None:
     assert through(survivors).buckets.properties(DEFAULTS).n == 3
 
 
-def test_n_r_and_w_take_a_plan_and_all_else_one_version() -> None:
+def test_n_r_and_w_need_a_plan_and_other_properties_one_ring_version() -> None:
     present = cluster(3)
     lasting = with_buckets(present, present.buckets.changed(b"a", {"ttl": "9", "conflicts": "lww"}))
     assert lasting.ring.transition is None and lasting.ring.version == 2
@@ -91,7 +91,7 @@ def test_n_r_and_w_take_a_plan_and_all_else_one_version() -> None:
     assert named.ring.transition is None, "it has that already"
 
 
-def test_what_is_set_while_a_plan_is_under_way_outlives_its_abort() -> None:
+def test_a_property_set_during_a_plan_survives_its_abort() -> None:
     begun = with_buckets(cluster(3), BucketTable(buckets={b"a": ONE}))
     lasting = with_buckets(begun, begun.buckets.changed(b"a", {"ttl": "9"}))
     check_succession(begun, lasting)
@@ -103,7 +103,7 @@ def test_what_is_set_while_a_plan_is_under_way_outlives_its_abort() -> None:
         with_buckets(lasting, lasting.buckets.changed(b"other", {"n": "2"}))
 
 
-def test_no_decision_changes_quorums_otherwise_than_by_a_plan() -> None:
+def test_quorums_change_only_through_a_plan() -> None:
     steady, table = cluster(3), BucketTable(buckets={b"a": ONE})
     begun = with_buckets(steady, table)
     reading_new = advanced(begun)

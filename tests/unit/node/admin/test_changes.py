@@ -27,7 +27,7 @@ def names(cluster: MembershipCluster, node: int) -> list[str]:
     return sorted(cluster.nodes[node].view.metadata.users)
 
 
-def test_a_change_holds_on_all_nodes_when_it_is_answered() -> None:
+def test_a_change_applies_on_all_nodes_when_it_is_answered() -> None:
     cluster = MembershipCluster(3)
     seen: list[int] = []
     cluster.nodes[3].watch_ring(lambda _: seen.append(len(names(cluster, 3))))
@@ -39,7 +39,7 @@ def test_a_change_holds_on_all_nodes_when_it_is_answered() -> None:
     assert [names(cluster, number) for number in (1, 2, 3)] == [[]] * 3
 
 
-def test_two_changes_at_once_both_happen() -> None:
+def test_two_concurrent_changes_both_succeed() -> None:
     cluster = MembershipCluster(3)
     replies: list[Admin | Failure] = []
     for node, name in ((1, "shop"), (2, "ops")):
@@ -78,7 +78,7 @@ def test_a_minority_changes_nothing() -> None:
     assert names(cluster, 1) == []
 
 
-def test_who_is_no_member_gets_no_hashes() -> None:
+def test_a_non_member_gets_no_password_hashes() -> None:
     cluster = MembershipCluster(3)
     set_user(cluster, 1, "shop")
     told = of_value(without_secrets(cluster.nodes[1].rings.chain.confirmed))

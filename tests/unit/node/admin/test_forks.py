@@ -19,7 +19,7 @@ def table(*changes: tuple[bytes, dict[str, str]]) -> BucketTable:
     return made
 
 
-def test_what_only_the_other_ring_sets_is_applied_again(caplog: pytest.LogCaptureFixture) -> None:
+def test_settings_that_only_the_other_ring_has_are_applied_again(caplog: pytest.LogCaptureFixture) -> None:
     present = table((b"a", {"ttl": "5"}), (b"b", {"conflicts": "lww"}))
     other = table((b"a", {"ttl": "5", "strict": "true"}), (b"c", {"n": "2"}), (DEFAULTS, {"durability": "fsync"}))
     assert lost_settings(present, other) == {
@@ -43,7 +43,7 @@ def ring_after(base: RingValue, bucket: bytes) -> RingValue:
     return following(base, replace(metadata, ring=ring, buckets=table((bucket, {"ttl": "5"}))), base.forced)
 
 
-def test_a_ring_names_those_before_it() -> None:
+def test_a_ring_lists_its_ancestors() -> None:
     first = founding(SmallCluster().ring, None)
     second = ring_after(first, b"a")
     third, other = ring_after(second, b"b"), ring_after(first, b"c")
@@ -59,14 +59,14 @@ def test_a_ring_names_those_before_it() -> None:
     assert not left_out(replace(third, forced=1), other), "who forces a ring gives up what others have decided"
 
 
-def test_a_past_is_bounded() -> None:
+def test_the_list_of_ancestors_is_bounded() -> None:
     ring = founding(SmallCluster().ring, None)
     rings = [ring := ring_after(ring, b"a") for _ in range(PAST_MAX + 2)]
     assert of_value(ring).past == [older.id.digest for older in rings[-PAST_MAX - 1 : -1]]
 
 
 def test_forks_with_different_voters_are_left_to_operators(caplog: pytest.LogCaptureFixture) -> None:
-    """Two halves of a cluster were forced, and each would go on deciding for itself."""
+    """Two halves of a cluster were forced, and each would keep deciding separately."""
     cluster = SmallCluster()
     node = cluster.nodes[1]
     node.rings.learn(SmallCluster(2).founding)

@@ -30,7 +30,7 @@ def secrets_of(cluster: MembershipCluster, number: int) -> list[ClusterSecret]:
     return cluster.nodes[number].view.metadata.secrets
 
 
-def test_all_accept_both_before_the_old_one_is_dropped() -> None:
+def test_all_members_accept_both_secrets_before_the_old_one_is_dropped() -> None:
     cluster = MembershipCluster()
     assert document(take(cluster, "status")) == {"ring_version": 1, "rotating": False}
     begun = document(take(cluster, "begin"))
@@ -93,7 +93,7 @@ def test_without_a_majority_nothing_changes() -> None:
     assert secrets_of(cluster, 1) == [SECRET]
 
 
-def test_who_has_left_gets_no_new_secrets() -> None:
+def test_a_node_that_has_left_gets_no_new_secrets() -> None:
     """It may stay connected for a while, to hand over what it has, and asks for newer rings then."""
     cluster = MembershipCluster(4)
     cluster.begin(1, MembershipChange("leave", "n4"))
@@ -110,13 +110,13 @@ def test_who_has_left_gets_no_new_secrets() -> None:
 
 
 @pytest.mark.parametrize("key", ["", "a guess"])
-def test_only_a_member_that_proves_its_id_is_sent_them(key: str) -> None:
+def test_only_a_member_that_proves_its_id_is_sent_the_secrets(key: str) -> None:
     cluster = MembershipCluster()
     for index in (2, 7):
         assert of_value(ask(cluster, candidacy(index, key=key)).ring).secrets == []
 
 
-def test_a_node_that_was_joined_is_sent_them() -> None:
+def test_a_newly_joined_node_is_sent_the_secrets() -> None:
     cluster = MembershipCluster()
     newcomer = cluster.wait_to_join(4, id=id_of_key("its key"))
     cluster.begin(1, MembershipChange("join", newcomer.name))
@@ -125,7 +125,7 @@ def test_a_node_that_was_joined_is_sent_them() -> None:
     assert found.secrets == [SECRET]
 
 
-def test_who_has_left_is_disconnected_by_a_node_that_missed_the_beginning() -> None:
+def test_a_node_that_has_left_is_disconnected_by_one_that_missed_the_start_of_the_rotation() -> None:
     """The node learns of the whole rotation at once, and never sees a ring with both pairs."""
     cluster = MembershipCluster(5)
     cluster.begin(1, MembershipChange("leave", "n5"))

@@ -32,7 +32,7 @@ def configure(cluster: SmallCluster, node: int, **changes: str) -> None:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("between", ["lww", "siblings"])
 @pytest.mark.parametrize("delete", [False, True])
-def test_what_was_written_while_the_bucket_had_conflicts_again_is_not_lost(between: str, delete: bool) -> None:
+def test_writes_made_while_the_bucket_was_always_writable_again_are_not_lost(between: str, delete: bool) -> None:
     cluster = SmallCluster(3)
     first, second, third = cluster.preference_list(b"k")[0]
     configure(cluster, first, conflicts="none")
@@ -85,7 +85,7 @@ class HeldWrites(ConversionCluster):
 
 
 @pytest.mark.parametrize("change", [{"value": b"old"}, {"changes": (Change(ADD, COUNTER, 1),)}])
-def test_a_write_that_was_under_way_is_not_acknowledged_if_another_was_decided_without_it(change: Any) -> None:
+def test_a_write_in_flight_is_not_acknowledged_if_another_was_decided_without_it(change: Any) -> None:
     cluster = beside_a_plan(3, kind=HeldWrites)  # So the empty bucket changes without a plan of its own.
     first, second, _ = cluster.preference_list(b"k")[0]
     cluster.held = held = []

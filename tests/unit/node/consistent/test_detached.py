@@ -30,7 +30,7 @@ def detached(cluster: SmallCluster, node: int) -> dict[Any, bytes]:
 
 
 def put_at(cluster: SmallCluster, node: int, value: bytes) -> Any:
-    """Have `node` itself propose it."""
+    """Let `node` itself propose the put."""
     request = PutRequest(b"b", b"k", value)
     return cluster.call(lambda reply: cluster.nodes[node].coordinator.put(request, reply, 1_000))
 

@@ -251,7 +251,7 @@ def test_a_second_region_gets_copies_and_can_take_over(bucket: bytes) -> None:
 
 
 @pytest.mark.slow
-def test_the_deciding_region_leaves_in_order_with_all_its_writes() -> None:
+def test_the_deciding_region_leaves_cleanly_with_all_its_writes() -> None:
     cluster = started()
     cluster.in_haste = False
     cluster.begin(2, MembershipChange("leave", region="eu"))

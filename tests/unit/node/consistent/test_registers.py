@@ -61,7 +61,7 @@ def test_a_read_asks_a_majority_whatever_r_it_names() -> None:
     assert [sibling.value for sibling in result.siblings] == [b"2"]
 
 
-def test_conditions() -> None:
+def test_conditional_writes_apply_only_if_the_condition_holds() -> None:
     cluster = a_cluster()
     refused = put(cluster, 1, b"x", condition=IF_PRESENT)
     assert not refused.done and not refused.before.found
@@ -104,7 +104,7 @@ def test_an_attempt_that_arrives_after_the_refusal_of_another_is_not_done() -> N
     assert put(cluster, 1, b"4", condition=IF_ABSENT, operation=9).done
 
 
-def test_a_delete_of_nothing_that_was_repeated_deletes_nothing_later() -> None:
+def test_a_repeated_delete_of_an_absent_key_deletes_nothing_later() -> None:
     cluster = a_cluster()
     assert put(cluster, 1, delete=True, operation=7, repeated=True).done
     put(cluster, 2, b"2")
@@ -172,7 +172,7 @@ def test_a_replica_that_is_lost_before_the_proposal_leaves_does_not_count() -> N
     assert value(cluster, first) == [b"2"]
 
 
-def test_without_a_majority_there_is_neither_a_write_nor_a_read() -> None:
+def test_without_a_majority_both_writes_and_reads_fail() -> None:
     cluster = a_cluster()
     put(cluster, 1, b"1")
     for other in (2, 3):
@@ -216,7 +216,7 @@ def known_to_two(cluster: SmallCluster) -> list[int]:
     ("loss", "durability"),
     [("disk", "os"), ("power", "os"), ("snapshot", "os"), ("snapshot", "fsync"), ("damage", "os")],
 )
-def test_a_replica_that_has_forgotten_votes_again_when_it_has_learned(loss: str, durability: Any) -> None:
+def test_a_replica_that_has_forgotten_its_votes_votes_again_after_recovery(loss: str, durability: Any) -> None:
     defaults = BucketProperties(conflicts="none", strict=True, durability=durability)
     # From level 11, a majority goes on after a power failure, and a snapshot must be declared.
     cluster = SmallCluster(3, defaults=defaults, anti_entropy=True, level=10 if loss == "power" else 11)
@@ -260,7 +260,7 @@ def test_a_term_ends_with_the_version_of_its_ring() -> None:
     assert any(isinstance(message, Prepare) for _, _, message in cluster.sent)
 
 
-def test_a_majority_of_each_side_is_needed() -> None:
+def test_a_majority_of_each_side_of_a_plan_is_needed() -> None:
     before, after = (1, 2, 3), (3, 4, 5)
     assert registers.is_majority((before, after), (2, 3, 4))
     assert not registers.is_majority((before, after), before)

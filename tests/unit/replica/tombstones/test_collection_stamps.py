@@ -9,7 +9,7 @@ LAST = 2
 
 
 def at(time_ms: int) -> int:
-    """The stamp of a collection at this time, by all members."""
+    """Return the stamp of a collection that all members made at this time."""
     return make_stamp(LAST, time_ms)
 
 
@@ -21,7 +21,7 @@ def collect(stamp: int, *stores: CollectionStamps) -> None:
         store.conclude((0,), stamp)
 
 
-def test_a_store_that_is_set_back_finds_out_what_it_missed_and_where() -> None:
+def test_a_restored_store_finds_which_collections_it_missed_and_where() -> None:
     one, other = CollectionStamps({}), CollectionStamps({})
     collect(at(10), one, other)
     snapshot = dict(one.stamps)
@@ -35,20 +35,21 @@ def test_a_store_that_is_set_back_finds_out_what_it_missed_and_where() -> None:
     assert not one.missed and one.may_confirm((0,), at(30))
 
 
-def test_a_proof_that_nobody_concluded_accuses_nobody() -> None:
+def test_an_unfinished_proof_does_not_count_as_a_missed_collection() -> None:
     one, other = CollectionStamps({}), CollectionStamps({})
     one.confirm((0,), at(10))
     assert other.meet(one.stamps, 2) == [] and not other.missed
 
 
 def test_a_late_question_is_refused() -> None:
-    """Set back to between the two, the store would count as one that took part in the collection of the first."""
+    """Restored to a state between the two, the store would wrongly count as having taken part in the first
+    collection."""
     store = CollectionStamps({})
     store.confirm((0,), at(20))
     assert not store.may_confirm((0,), at(10)) and not store.may_confirm((1, 0), at(20))
 
 
-def test_the_next_stamp_is_above_all_that_were_heard_of_whatever_the_clock_says() -> None:
+def test_the_next_stamp_is_above_all_known_stamps_whatever_the_clock_shows() -> None:
     store = CollectionStamps({1: (at(5), at(1_000))})
 
     def next_ms(*partitions: int) -> int:
@@ -61,13 +62,13 @@ def test_the_next_stamp_is_above_all_that_were_heard_of_whatever_the_clock_says(
     assert store.latest_ms((0, 1)) == 7_000 and store.latest_ms((9,)) == 0
 
 
-def test_who_joined_later_has_missed_nothing() -> None:
+def test_a_member_that_joined_later_has_missed_nothing() -> None:
     founder, other = CollectionStamps({}), CollectionStamps({})
     collect(make_stamp(1, 10), founder)
     assert other.meet(founder.stamps, 2) == [] and not other.missed
 
 
-def test_a_founder_that_was_set_back_does_not_go_by_what_it_has_collected_since() -> None:
+def test_a_restored_founder_ignores_its_own_later_collections() -> None:
     earlier, later = make_stamp(1, 10), make_stamp(1, 20)
     other = {0: (earlier, earlier), 1: (at(30), at(30)), 2: (earlier, earlier)}
     founder = CollectionStamps({0: (later, later), 1: (at(30), at(30)), 2: (later, 0), 3: (later, later)})
@@ -78,7 +79,7 @@ def test_a_founder_that_was_set_back_does_not_go_by_what_it_has_collected_since(
 
 
 def test_a_store_that_holds_nothing_has_missed_everything() -> None:
-    """It cannot tell others what is an old copy."""
+    """Such a store cannot tell others which copies are outdated."""
     newcomer = CollectionStamps({})
     newcomer.meet({0: (make_stamp(1, 10),) * 2}, 0)
     assert newcomer.missed

@@ -65,7 +65,7 @@ def panic(*_):
     raise BaseException("a panic")
 
 
-def test_a_panic_ends_the_part():
+def test_a_panic_fails_the_backup_part():
     written = SimpleNamespace(backup_id=IDS[0], began_s=0, ended=False)
     BackupService._write(SimpleNamespace(_copy=None), written, SimpleNamespace(write=panic))
     assert written.ended and "a panic" in written.problem

@@ -37,7 +37,7 @@ def keys_in(backup_id: str, node: Node) -> list[bytes]:
         snapshot.close()
 
 
-def test_a_part_has_what_was_written_before_and_shares_what_was_there(node: Node) -> None:
+def test_a_part_has_all_earlier_writes_and_shares_unchanged_files(node: Node) -> None:
     node.write(*(b"a%d" % number for number in range(1000)))
     first = node.back_up(IDS[0])
     assert first.copied_bytes == first.done_bytes == first.total_bytes > 0
@@ -55,7 +55,7 @@ def test_a_part_has_what_was_written_before_and_shares_what_was_there(node: Node
 
 @pytest.mark.extended
 def test_a_file_of_the_same_name_and_size_with_another_content_is_copied(node: Node, tmp_path: Path) -> None:
-    """As after a lost disk: the new store uses names again."""
+    """As after a lost disk, the new store reuses file names."""
     node.write(b"a")
     node.back_up(IDS[0])
     node.engine.close()
@@ -67,7 +67,7 @@ def test_a_file_of_the_same_name_and_size_with_another_content_is_copied(node: N
     assert (keys_in(IDS[0], node), keys_in(IDS[1], node)) == ([b"a"], [b"b"])
 
 
-def test_what_was_broken_off_is_removed_by_the_next_one(node: Node) -> None:
+def test_an_interrupted_backup_is_removed_by_the_next_one(node: Node) -> None:
     node.write(b"a")
     with pytest.raises(BackupFailed, match="stopped"):
         node.back_up(IDS[0], cancelled=True)
@@ -82,7 +82,7 @@ def test_what_was_broken_off_is_removed_by_the_next_one(node: Node) -> None:
     assert list(Folder(node.folder).read(IDS[2]).parts) == ["n1"], "and stays"
 
 
-def test_a_folder_has_the_backups_of_one_cluster_in_their_order(node: Node) -> None:
+def test_a_folder_holds_the_backups_of_one_cluster_in_order(node: Node) -> None:
     node.back_up(IDS[1])
     with pytest.raises(BackupFailed, match="clocks"):
         node.back_up(IDS[0])
@@ -114,7 +114,7 @@ def test_only_one_of_two_clusters_gets_a_new_folder(tmp_path: Path, monkeypatch:
         one.engine.close()
 
 
-def test_it_leaves_room_on_the_disk(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_backup_leaves_room_on_the_disk(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer_module, "BACKUP_FREE_FRACTION_MIN", 1.1)
     with pytest.raises(BackupFailed, match="free space"):
         node.back_up(IDS[0])
@@ -123,7 +123,7 @@ def test_it_leaves_room_on_the_disk(node: Node, monkeypatch: pytest.MonkeyPatch)
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("damage", ["flipped", "cut", "gone"])
-def test_every_damage_is_found(node: Node, damage: str) -> None:
+def test_all_damage_is_found(node: Node, damage: str) -> None:
     node.write(*(b"a%d" % number for number in range(100)))
     node.back_up(IDS[0])
     backup = chosen_backup(node.folder, None)
@@ -140,7 +140,7 @@ def test_every_damage_is_found(node: Node, damage: str) -> None:
     assert backup.uncovered() == (1, 1)
 
 
-def test_a_damaged_list_of_files_is_no_list(node: Node) -> None:
+def test_a_damaged_list_of_files_is_refused(node: Node) -> None:
     node.back_up(IDS[0])
     path = node.folder / IDS[0] / "n1" / "part.json"
     path.write_bytes(path.read_bytes().replace(b'"n1"', b'"n2"'))
@@ -162,7 +162,7 @@ def test_old_backups_are_removed_with_the_parts_of_nodes_that_have_left(node: No
     assert len(keys_in(IDS[3], node)) == 0, "shared files stay"
 
 
-def test_the_backup_that_was_asked_for(node: Node) -> None:
+def test_the_requested_backup_is_found(node: Node) -> None:
     with pytest.raises(CallerError, match="no backup in"):
         chosen_backup(node.folder, None)
     node.back_up(IDS[0])
@@ -175,20 +175,20 @@ def test_the_backup_that_was_asked_for(node: Node) -> None:
     assert chosen_backup(node.folder, None).id == IDS[1], "nothing is in the last one"
 
 
-def test_names_of_nodes_that_are_no_names_of_files() -> None:
+def test_node_names_that_are_not_valid_file_names_are_handled() -> None:
     names = ["n1", "n4.2", "..", ".", "a/b", "a%2Fb", "Knoten 1", ".x"]
     folders = [folder_of(name) for name in names]
     assert folders[:2] == names[:2] and len(set(folders)) == len(names)
     assert not any("/" in folder or folder.startswith(".") for folder in folders)
 
 
-def test_a_snapshot_that_is_none(tmp_path: Path) -> None:
+def test_an_invalid_snapshot_is_refused(tmp_path: Path) -> None:
     with pytest.raises(StorageError):
         Snapshot(tmp_path / "nothing")
 
 
 def test_unfinished_parts_are_removed_before_the_store_is_copied(node: Node) -> None:
-    """They may be what has filled the disk."""
+    """Unfinished parts may be what has filled the disk."""
     half = node.folder / IDS[0] / "n1" / "store"
     half.mkdir(parents=True)
     copy_store = node.copy_store

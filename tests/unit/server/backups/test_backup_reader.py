@@ -52,7 +52,7 @@ def nodes(tmp_path: Path) -> Iterator[list[Node]]:
 
 
 def read(nodes: list[Node], bucket: bytes = b"") -> tuple[dict[bytes, bytes], int]:
-    """(what is in a backup of these nodes, damaged copies)"""
+    """Return the contents of a backup of these nodes, and its damaged copies."""
     for node in nodes:
         node.back_up(IDS[0])
     reader = BackupReader(chosen_backup(nodes[0].folder, None), bucket)
@@ -102,7 +102,7 @@ def flip(table: Path, place: float) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("before_the_backup", [True, False])
 @pytest.mark.parametrize(("places", "whole"), [((0.5,), True), ((0.2, 0.4, 0.7), True), ((0.5, 0.5), False)])
-def test_what_verifies_is_read_whole(
+def test_a_backup_that_verifies_can_be_read_completely(
     tmp_path: Path, places: tuple[float, ...], whole: bool, before_the_backup: bool
 ) -> None:
     """Each damaged table has one flipped bit. Two nodes that lack the same keys may be all that acknowledged them."""

@@ -136,7 +136,7 @@ def test_an_upload_ends_with_the_error_of_its_source(store):
 
 
 def test_no_client_is_made_without_credentials(monkeypatch):
-    """The library would look for them at a metadata address."""
+    """The library would look for credentials at a metadata address."""
     monkeypatch.delenv("AWS_ACCESS_KEY_ID", raising=False)
     monkeypatch.setattr("obstore.store.S3Store", lambda *_, **__: pytest.fail("a client was made"))
     with pytest.raises(CallerError, match="AWS_ACCESS_KEY_ID"):

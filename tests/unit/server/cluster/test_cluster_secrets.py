@@ -25,7 +25,7 @@ def ring_with(*secrets: ClusterSecret) -> RingValue:
     return to_value(ClusterMetadata(ring, BucketTable(), secrets=list(secrets)).at_level(FEATURE_LEVEL_MAX), 0)
 
 
-def test_who_is_no_member_gets_a_ring_without_secrets() -> None:
+def test_a_non_member_gets_a_ring_without_secrets() -> None:
     whole = ring_with(OLD, NEW)
     told = without_secrets(whole)
     assert of_value(told) == msgspec.structs.replace(of_value(whole), secrets=[])
@@ -33,7 +33,7 @@ def test_who_is_no_member_gets_a_ring_without_secrets() -> None:
     assert without_secrets(told) is told
 
 
-def test_secrets_are_not_in_what_is_logged_of_a_ring() -> None:
+def test_a_logged_ring_contains_no_secrets() -> None:
     text = repr(of_value(ring_with(OLD, NEW)))
     assert OLD.secret not in text and NEW.membership_key not in text and "ClusterSecret" in text
 
@@ -43,7 +43,7 @@ def test_a_ring_has_two_secrets_at_most() -> None:
         of_value(ring_with(OLD, NEW, OLD))
 
 
-def test_copies_of_a_cluster_get_secrets_that_follow_from_the_old_ones_and_are_others() -> None:
+def test_copies_of_a_cluster_get_different_secrets_derived_from_the_old_ones() -> None:
     copies = [of_value(of_another_cluster(ring_with(OLD), "e" * 32, {})).secrets for _ in range(2)]
     elsewhere = of_value(of_another_cluster(ring_with(OLD), "f" * 32, {})).secrets
     assert copies[0] == copies[1] != elsewhere
@@ -56,7 +56,7 @@ def test_an_id_follows_from_its_key() -> None:
 
 
 @pytest.mark.parametrize("source", ["QUORATE_SECRET in the environment", "`secret` in the file of --config"])
-def test_a_member_goes_by_the_secrets_of_its_ring(
+def test_a_member_uses_the_secrets_of_its_ring(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, source: str
 ) -> None:
     monkeypatch.delenv("QUORATE_SECRET", raising=False)

@@ -1,4 +1,5 @@
-"""How the nodes of one `--peers` list found a cluster: who does, when, and what a crash or a lost disk may cost.
+"""How the nodes of one `--peers` list create a cluster: which node does, when, and the effects of a crash or a lost
+disk.
 
 The last test runs the rules on three hosts that stop, start and lose their disks at any moment, while answers take any
 time, and checks that there are never two clusters on their disks.
@@ -31,7 +32,7 @@ def answer(founders: Founders, host: int, asked_s: float, now_s: float, **change
     return founders.on_answer(f"h{host}:7601", candidacy(host, **changes), asked_s, now_s)
 
 
-def test_the_first_founds_when_all_others_have_answered_twice() -> None:
+def test_the_first_node_creates_the_cluster_when_all_others_have_answered_twice() -> None:
     first = Founders(candidacy(1))
     assert first.missing == PEERS[1:]
     answer(first, 2, 0, 1)
@@ -43,7 +44,7 @@ def test_the_first_founds_when_all_others_have_answered_twice() -> None:
     assert [one.name for one in first.agreed()] == ["h1", "h2", "h3"]
 
 
-def test_no_other_founds() -> None:
+def test_no_other_node_creates_the_cluster() -> None:
     second = Founders(candidacy(2))
     for asked_s in (0, 2):
         answer(second, 1, asked_s, asked_s + 1)
@@ -52,7 +53,7 @@ def test_no_other_founds() -> None:
 
 
 @pytest.mark.parametrize("changes", [{"id": "f" * 32}, {"weight": 2}])
-def test_whoever_answers_differently_or_not_at_all_begins_anew(changes: dict[str, Any]) -> None:
+def test_a_changed_or_missing_answer_restarts_the_count(changes: dict[str, Any]) -> None:
     first = Founders(candidacy(1))
     for host in (2, 3):
         answer(first, host, 0, 1)
@@ -80,7 +81,7 @@ def test_whoever_answers_differently_or_not_at_all_begins_anew(changes: dict[str
         ({"name": "h2"}, "is called 'h2', as h2:7601 is"),
     ],
 )
-def test_what_does_not_fit_together_is_named_and_founds_nothing(changes: dict[str, Any], words: str) -> None:
+def test_mismatched_settings_are_named_and_create_no_cluster(changes: dict[str, Any], words: str) -> None:
     first = Founders(candidacy(1))
     for asked_s in (0, 2):
         assert answer(first, 2, asked_s, asked_s + 1) == ""
@@ -197,14 +198,14 @@ def test_a_founder_with_a_lost_disk_returns_to_its_cluster(machines: Machines) -
     assert machines.hosts[1].cluster == 1 and machines.founded == 1
 
 
-def test_a_founder_whose_cluster_nobody_knows_founds_another(machines: Machines) -> None:
+def test_a_founder_whose_cluster_no_node_knows_creates_another(machines: Machines) -> None:
     machines.run("lose disk 1 1, start 1 1")
     for other in (2, 3, 2, 3):
         machines.talk(1, other)
     assert machines.hosts[1].cluster == 2 and machines.on_disks() == {2}
 
 
-def test_all_have_to_be_candidates_at_the_same_time(machines: Machines) -> None:
+def test_all_nodes_must_be_candidates_at_the_same_time(machines: Machines) -> None:
     machines.talk(3, 1)
     machines.run("lose disk 1 1, start 1 1")
     machines.talk(1, 2)
@@ -214,7 +215,7 @@ def test_all_have_to_be_candidates_at_the_same_time(machines: Machines) -> None:
     assert machines.on_disks() == {1} and machines.founded == 1, "the second host is a member by now"
 
 
-def test_a_late_answer_of_a_cluster_that_is_gone_makes_no_member(machines: Machines) -> None:
+def test_a_late_answer_of_a_vanished_cluster_makes_no_member(machines: Machines) -> None:
     machines.run("ask 2 1, answer 2 1, lose disk 1 1, start 1 1")
     for other in (2, 3, 2, 3):
         machines.talk(1, other)

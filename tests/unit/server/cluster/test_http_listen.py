@@ -1,4 +1,4 @@
-"""Where a node listens for HTTP, if it is told, and if it is not."""
+"""The address on which a node listens for HTTP, with and without the setting."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SECRET = "a secret of more than sixteen bytes"
 
 
 def standing(path: Path, **flags: Any) -> Standing:
-    """What a start with `flags` settles; the directory is the node's from then on."""
+    """Return the settings of a start with `flags`. The directory belongs to the node afterwards."""
     directory = DataDirectory.open(path)
     flags = {"data": str(path), "new_cluster": directory.identity() is None, **flags}
     try:
@@ -45,7 +45,7 @@ def test_http_follows_the_client_port_on_loopback(tmp_path: Path, flags: dict[st
 
 
 def test_http_follows_a_client_port_that_moves_unless_it_was_chosen(tmp_path: Path) -> None:
-    """It stayed where it was, and two nodes of one machine that had changed places wanted the same port."""
+    """Otherwise two nodes of one machine that swap their client ports would need the same HTTP port."""
     for number, chosen in enumerate(("", "127.0.0.1:8080")):
         path = tmp_path / str(number)
         standing(path, client_listen="127.0.0.1:7404", **({"http_listen": chosen} if chosen else {}))

@@ -225,7 +225,7 @@ def test_the_shared_file_of_an_upgraded_cluster_follows_a_rotation(tmp_path):
 
 @pytest.mark.extended
 @pytest.mark.parametrize(("down_days", "misses"), [(0, False), (0.4, False), (2, True)])
-def test_a_node_that_was_down_while_others_collected_tombstones_finds_out(tmp_path, down_days, misses):
+def test_a_node_that_was_down_during_tombstone_collection_detects_that(tmp_path, down_days, misses):
     def stamps(name, **times_ms):
         signs = [(Space.META, key.encode(), sealed(ms.to_bytes(8, "big"))) for key, ms in times_ms.items()]
         path = format_1.directory(tmp_path / name, [ledger(ring()), *signs])

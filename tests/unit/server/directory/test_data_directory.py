@@ -1,4 +1,4 @@
-"""A data directory never changes its owner, and no failure of its disk makes it forget who it is."""
+"""A data directory never changes its owner, and no failure of its disk makes the node lose its identity."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def settle_error(path: Path, **settings: object) -> str:
     return str(caught.value)
 
 
-def test_a_fresh_directory_becomes_a_cluster_of_one_and_stays_it(tmp_path: Path) -> None:
+def test_a_fresh_directory_becomes_and_stays_a_cluster_of_one(tmp_path: Path) -> None:
     directory = DataDirectory.open(tmp_path / "n1")
     first = begin(NodeConfiguration(new_cluster=True), directory)
     again = begin(NodeConfiguration(), directory)
@@ -72,7 +72,7 @@ def test_a_changed_password_stays_without_the_configuration(tmp_path: Path) -> N
     directory.close()
 
 
-def test_an_empty_directory_becomes_a_cluster_only_if_that_is_said(tmp_path: Path) -> None:
+def test_an_empty_directory_becomes_a_cluster_only_on_request(tmp_path: Path) -> None:
     """Where data used to be, the volume may not be mounted: an empty node would serve in its place."""
     data = tmp_path / "n1"
     data.mkdir()
@@ -85,14 +85,15 @@ def test_an_empty_directory_becomes_a_cluster_only_if_that_is_said(tmp_path: Pat
     born(data)
 
 
-def test_a_directory_that_a_start_has_made_is_no_volume(tmp_path: Path) -> None:
+def test_a_directory_that_a_start_has_created_is_not_treated_as_a_volume(tmp_path: Path) -> None:
     data = tmp_path / "n1"
     DataDirectory.open(data).close()  # This start came to nothing, perhaps because its port was in use.
     born(data)
 
 
 def test_a_new_cluster_is_made_once(tmp_path: Path) -> None:
-    """The flag must not stay in a service file, where it would wait for the day on which the volume is missing."""
+    """The flag must not stay in a service file, where it would create a new cluster on the day the volume is
+    missing."""
     born(tmp_path / "n1", new_cluster=True)
     mark_served(tmp_path / "n1" / "cluster.json")
     assert "belongs to a cluster already: remove --new-cluster" in settle_error(tmp_path / "n1", new_cluster=True)
@@ -162,7 +163,7 @@ def test_an_unknown_name_lists_the_known_ones(tmp_path: Path) -> None:
 def test_every_flipped_byte_and_every_truncation_is_refused_and_named(
     tmp_path: Path, file_name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Damage is never believed, and never taken for a new node."""
+    """A damaged file is never trusted, and never mistaken for a new node."""
     monkeypatch.setattr(os, "fsync", lambda descriptor: None)  # A thousand times, and no power is lost here.
     data = tmp_path / "n1"
     born(data, partitions=1, new_cluster=True)
@@ -185,7 +186,7 @@ def test_every_flipped_byte_and_every_truncation_is_refused_and_named(
     assert accepted == [whole[:-1]], "only the final newline may go"
 
 
-def test_what_is_only_settled_leaves_no_trace(tmp_path: Path) -> None:
+def test_settling_an_identity_alone_writes_nothing(tmp_path: Path) -> None:
     """A start that something else refuses, such as a port in use, must not have named the node already."""
     directory = DataDirectory.open(tmp_path)
     identify(NodeConfiguration(name="one", client_listen="127.0.0.1:1001", new_cluster=True), directory)
@@ -208,7 +209,7 @@ def prepare_error(path: Path, **settings: object) -> str:
     return str(caught.value)
 
 
-def test_what_a_candidate_lacks_is_named(tmp_path: Path) -> None:
+def test_a_candidates_missing_settings_are_named(tmp_path: Path) -> None:
     secret = "a long and random secret"
     assert "Set QUORATE_SECRET in the environment" in prepare_error(tmp_path, name="n4")
     assert "use --new-cluster instead" in prepare_error(tmp_path, secret=secret, join=[], peers=["127.0.0.1:1"])
@@ -220,7 +221,7 @@ def test_what_a_candidate_lacks_is_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("members", [1, 3])
-def test_a_member_starts_if_nobody_answers_where_it_was_to_join(
+def test_a_member_starts_even_if_its_join_addresses_do_not_answer(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, members: int
 ) -> None:
     """The others may be down, and service files keep the flag. One that is alone may have been meant to join them."""
@@ -232,7 +233,7 @@ def test_a_member_starts_if_nobody_answers_where_it_was_to_join(
     assert ("n1 is the only member of its cluster and does not join another" in caplog.text) == (members == 1)
 
 
-def test_a_candidate_keeps_its_id_over_restarts_and_takes_what_the_cluster_file_has(tmp_path: Path) -> None:
+def test_a_candidate_keeps_its_id_across_restarts_and_uses_the_cluster_files_values(tmp_path: Path) -> None:
     cluster = cluster_of(3)
     write_cluster_file(tmp_path / "cluster.json", cluster)
     client, http, peer = (f"127.0.0.1:{port}" for port in free_ports(3))
@@ -258,8 +259,8 @@ def test_a_waiting_node_does_not_become_a_cluster_of_its_own(tmp_path: Path) -> 
     assert not (tmp_path / "identity.json").exists()
 
 
-def test_only_who_makes_its_cluster_is_newborn(tmp_path: Path) -> None:
-    """A new directory alone says nothing: a member's disk may have been replaced."""
+def test_only_a_node_that_creates_its_cluster_is_newborn(tmp_path: Path) -> None:
+    """A new directory alone proves nothing, because a member's disk may have been replaced."""
     write_cluster_file(tmp_path / "cluster.json", cluster_of(1))
     directory = DataDirectory.open(tmp_path / "member")
     given = begin(NodeConfiguration(name="n1", cluster=str(tmp_path / "cluster.json")), directory)
@@ -289,7 +290,7 @@ def test_a_damaged_decided_ring_is_refused(tmp_path: Path) -> None:
             msgspec.structs.replace(cluster_of(2), decided=text).founding()
 
 
-def test_a_node_is_reached_where_it_was_told_last(tmp_path: Path) -> None:
+def test_a_node_keeps_its_last_configured_addresses(tmp_path: Path) -> None:
     """An address is not an identity."""
     write_cluster_file(tmp_path / "cluster.json", cluster_of(2))
     directory = DataDirectory.open(tmp_path / "n2")
@@ -323,7 +324,7 @@ def test_a_member_whose_disk_was_lost_may_have_asked_to_join_first(tmp_path: Pat
 
 
 @pytest.mark.parametrize("file_name", ["retired.json", "candidate.json"])
-def test_a_damaged_note_is_never_taken_for_none(tmp_path: Path, file_name: str) -> None:
+def test_a_damaged_marker_is_never_mistaken_for_a_missing_one(tmp_path: Path, file_name: str) -> None:
     """A node that has left must not come back because a byte has flipped."""
     (tmp_path / file_name).write_bytes(b"{}")
     assert file_name in settle_error(tmp_path)
@@ -385,7 +386,9 @@ def test_a_full_disk_at_any_step_leaves_the_old_document(
     assert [entry.name for entry in tmp_path.iterdir()] == ["document.json"]
 
 
-def test_a_birth_that_the_disk_cut_short_can_be_repeated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_first_start_that_the_disk_interrupted_can_be_repeated(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The identity is written last: until it is there, the directory counts as new, and keeps the secret it had."""
     directory = DataDirectory.open(tmp_path)
 

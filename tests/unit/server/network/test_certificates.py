@@ -32,7 +32,7 @@ def authority(tmp_path: Path) -> Authority:
 
 @pytest.fixture
 def configuration(authority: Authority, tmp_path: Path) -> NodeConfiguration:
-    """Of a node whose certificate is for 10.0.0.1 and n1.example.org."""
+    """Return the configuration of a node whose certificate is for 10.0.0.1 and n1.example.org."""
     path = tmp_path / "n1.pem"
     authority.issue(path, "10.0.0.1", "n1.example.org")
     return NodeConfiguration(tls_certificate=str(path))
@@ -67,7 +67,9 @@ def test_files_that_cannot_be_used_are_refused_with_the_reason(
             read_certificate(replace(configuration, **changes))
 
 
-def test_what_clients_refuse_is_said_at_the_start(configuration: NodeConfiguration, authority: Authority) -> None:
+def test_certificate_problems_that_clients_would_refuse_are_reported_at_startup(
+    configuration: NodeConfiguration, authority: Authority
+) -> None:
     tls = ClientTls(configuration)
     assert tls.fault("10.0.0.1:7401", LOCAL) == ""
     assert tls.fault("n1.example.org:7401", "10.0.0.1:7501") == ""
@@ -117,13 +119,13 @@ def test_a_certificate_that_is_not_renewed_is_reported_each_day(
     assert "expired on" in caplog.records[2].message
 
 
-def test_settings_without_a_certificate_are_a_mistake() -> None:
+def test_tls_settings_without_a_certificate_are_an_error() -> None:
     for settings in ({"tls_key": "k"}, {"tls_client_ca": "c"}, {"tls_optional": True}):
         with pytest.raises(StartupError, match="Set tls_certificate"):
             check_configuration(NodeConfiguration(**settings))
 
 
-def test_passwords_in_clear_text_are_a_warning() -> None:
+def test_passwords_in_clear_text_cause_a_warning() -> None:
     own = {"client": "127.0.0.1:7401", "http": "127.0.0.1:7501", "peer": "10.0.0.1:7601"}
     assert clear_text_warning(own, False, False) is None
     exposed = {**own, "client": "10.0.0.1:7401"}

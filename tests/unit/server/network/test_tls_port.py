@@ -1,4 +1,4 @@
-"""A port that tells clients with TLS from those without: who is served, and who is closed in time."""
+"""A port that distinguishes clients with TLS from those without: which are served, and which time out."""
 
 from __future__ import annotations
 
@@ -129,7 +129,7 @@ def test_both_kinds_of_clients_are_served_where_both_may_connect(ground: Ground)
     ground.run(work())
 
 
-def test_clients_that_stall_make_room_for_others(ground: Ground) -> None:
+def test_stalled_clients_are_dropped_to_admit_others(ground: Ground) -> None:
     async def work() -> None:
         silent = [await ground.connect() for _ in range(2)]
         half, writer = await ground.connect()
@@ -183,7 +183,7 @@ def test_clients_wait_while_there_are_too_many_open_files(
     assert "no clients are accepted for a second: Too many open files" in caplog.text
 
 
-def test_closing_the_port_ends_those_that_are_not_served(ground: Ground) -> None:
+def test_closing_the_port_ends_connections_that_are_not_served_yet(ground: Ground) -> None:
     async def work() -> None:
         reader, writer = await ground.connect(tls=True)
         silent, _ = await ground.connect()

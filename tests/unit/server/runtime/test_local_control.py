@@ -1,4 +1,4 @@
-"""Faults on purpose: what a node passes on to its supervisor, and what that does."""
+"""Injected faults: what a node passes on to its supervisor, and what the supervisor does."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ ALL = LocalNodes([LocalNode("n1", "running"), LocalNode("n2", "paused")])
 
 
 class Node:
-    """A node's side, with everything that it says and hears."""
+    """A node's side of the channel, which records everything that it sends and receives."""
 
     def __init__(self) -> None:
         self.time = ManualTime()
@@ -35,7 +35,7 @@ class Node:
         self.supervision.on_line(msgspec.json.encode(document))
 
 
-def test_a_question_is_passed_on_and_answered() -> None:
+def test_a_request_is_passed_on_and_answered() -> None:
     node = Node()
     node.supervision.nodes(node.replies.append)
     node.supervision.act("n2", "kill", node.replies.append)
@@ -51,7 +51,7 @@ def test_a_question_is_passed_on_and_answered() -> None:
     assert len(node.replies) == 2
 
 
-def test_a_supervisor_that_says_nothing_is_not_waited_for_and_not_asked_without_end() -> None:
+def test_a_silent_supervisor_times_out_and_pending_requests_are_bounded() -> None:
     node = Node()
     for _ in range(QUESTIONS_MAX + 1):
         node.supervision.nodes(node.replies.append)
@@ -64,7 +64,7 @@ def test_a_supervisor_that_says_nothing_is_not_waited_for_and_not_asked_without_
 
 
 @pytest.mark.parametrize("action", ["pause", "kill"])
-def test_a_node_does_not_take_away_its_own_answer(action: Any) -> None:
+def test_a_node_refuses_an_action_that_would_prevent_its_own_answer(action: Any) -> None:
     node = Node()
     node.supervision.act("n1", action, node.replies.append)
     assert isinstance(node.replies[0], LocalRefusal)
@@ -72,7 +72,7 @@ def test_a_node_does_not_take_away_its_own_answer(action: Any) -> None:
 
 
 @pytest.mark.parametrize("line", [b"", b"no json", b"[1]", b'{"id":"one"}', b"\xff", b'{"do":"explode"}', b'{"id":99}'])
-def test_what_is_none_of_a_supervisors_lines_does_nothing(line: bytes) -> None:
+def test_lines_that_are_not_from_a_supervisor_are_ignored(line: bytes) -> None:
     node = Node()
     node.supervision.on_line(line)
     assert (node.cuts, node.replies) == ([], [])
@@ -122,7 +122,7 @@ class Child:
 
 
 def ask(state: str, action: str, name: str = "n2") -> tuple[dict[str, Child], Any]:
-    """What becomes of n2 in this state when n1 passes this on, and what n1 is told."""
+    """Return what happens to n2 in this state when n1 passes this action on, and n1's answer."""
     children = {"n1": Child(), "n2": Child(state)}
 
     async def start(name: str) -> None:
@@ -147,14 +147,14 @@ def ask(state: str, action: str, name: str = "n2") -> tuple[dict[str, Child], An
         ("cut", "heal", "running"),
     ],
 )
-def test_what_is_possible_is_done(state: str, action: str, after: str) -> None:
+def test_a_possible_action_is_performed(state: str, action: str, after: str) -> None:
     children, line = ask(state, action)
     assert state_of(children["n2"]) == after
     assert line["answer"]["nodes"] == [{"name": "n1", "state": "running"}, {"name": "n2", "state": after}]
 
 
 @pytest.mark.parametrize("state", list(MAY_FOLLOW))
-def test_what_is_not_possible_is_refused_and_not_done(state: str) -> None:
+def test_an_impossible_action_is_refused(state: str) -> None:
     for action in {"pause", "resume", "kill", "start", "cut", "heal"} - set(MAY_FOLLOW[state]):
         children, line = ask(state, action)
         assert line["refusal"]["kind"] == "refused"
@@ -163,7 +163,7 @@ def test_what_is_not_possible_is_refused_and_not_done(state: str) -> None:
 
 
 @pytest.mark.parametrize(("name", "action"), [("n9", "kill"), ("n2", "explode")])
-def test_what_there_is_not_is_unknown(name: str, action: str) -> None:
+def test_an_unknown_node_or_action_is_reported(name: str, action: str) -> None:
     assert ask("running", action, name)[1]["refusal"]["kind"] == "unknown"
 
 
@@ -176,7 +176,7 @@ class FakeControl:
         reply(LocalRefusal(kinds[node], "because") if node in kinds else ALL)
 
 
-def test_over_http() -> None:
+def test_actions_work_over_http() -> None:
     async def story(http: Session) -> None:
         assert (await http.get("/v1/local")).json() == msgspec.to_builtins(ALL)
         assert (await http.post("/v1/local/n2/pause", {})).json() == msgspec.to_builtins(ALL)

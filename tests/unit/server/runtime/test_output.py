@@ -1,4 +1,4 @@
-"""What a node says can never stop it, and says itself whole or not at all."""
+"""A node's output never blocks it, and each line is written whole or not at all."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def pipe() -> Iterator[tuple[int, int]]:
             continue
 
 
-def test_a_reader_that_sleeps_loses_lines_and_does_not_hold_the_node(pipe: tuple[int, int]) -> None:
+def test_a_stalled_reader_loses_lines_and_does_not_block_the_node(pipe: tuple[int, int]) -> None:
     """If the writer blocked, this test would hang: nobody reads."""
     reading, writing = pipe
     writer = LineWriter(writing)
@@ -61,7 +61,7 @@ def test_an_unread_socket_and_a_paused_terminal_do_not_block(kind: str) -> None:
     os.close(writing)
 
 
-def test_a_reader_that_is_gone_is_no_error(pipe: tuple[int, int]) -> None:
+def test_a_closed_reader_is_not_an_error(pipe: tuple[int, int]) -> None:
     reading, writing = pipe
     os.close(reading)
     writer = LineWriter(writing)
@@ -80,9 +80,7 @@ def test_a_log_line_has_time_level_and_node(pipe: tuple[int, int], monkeypatch: 
     assert os.read(reading, 4096) == b"02:40:00.250Z warning n1  two lines of text\n"
 
 
-def test_a_log_line_for_machines_has_the_id_of_its_request(
-    pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_json_log_line_has_the_id_of_its_request(pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch) -> None:
     reading, writing = pipe
     monkeypatch.setattr("quorate.server.runtime.output.STDERR", writing)
     record = logging.LogRecord("quorate.http", logging.WARNING, "", 0, "two\nlines of %s", ("text",), None)

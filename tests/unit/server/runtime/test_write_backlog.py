@@ -29,7 +29,7 @@ def test_the_backlog_reaches_the_fence_before_rocksdb_delays_writes() -> None:
             assert data.property_int_value("rocksdb.actual-delayed-write-rate") == 0
 
 
-def test_writes_without_a_deadline_wait_for_the_disk_but_not_for_ever() -> None:
+def test_writes_without_a_deadline_wait_for_the_disk_but_not_forever() -> None:
     cluster = SmallCluster(1)
     node, replies = cluster.nodes[1], []
     limit_writes(node, SLOW_DOWN_AT)

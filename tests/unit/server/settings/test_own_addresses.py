@@ -47,7 +47,7 @@ def configuration(*peers: str, **more: Any) -> NodeConfiguration:
         (("db2:7601", ELSEWHERE), {"peer_advertise": ELSEWHERE}, ELSEWHERE),
     ],
 )
-def test_a_node_finds_itself(peers: tuple[str, ...], more: dict[str, Any], entry: str) -> None:
+def test_a_node_finds_its_own_entry(peers: tuple[str, ...], more: dict[str, Any], entry: str) -> None:
     assert own_entry(configuration(*peers, **more)) == entry
 
 
@@ -60,7 +60,7 @@ def test_a_node_finds_itself(peers: tuple[str, ...], more: dict[str, Any], entry
         (("db1:7601", ELSEWHERE), {"peer_advertise": "db3:7601"}, "does not include this node's --peer-advertise"),
     ],
 )  # fmt: skip
-def test_a_node_that_is_not_there_or_more_than_once_is_told_so(
+def test_a_node_that_is_missing_or_listed_twice_gets_an_error(
     peers: tuple[str, ...], more: dict[str, Any], words: str
 ) -> None:
     settings = configuration(*peers, **more)
@@ -96,7 +96,7 @@ def test_addresses_follow_from_the_entry(entry: str, more: dict[str, Any], addre
     assert found == addresses
 
 
-def test_a_new_node_is_where_it_reaches_the_members_from(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_new_node_uses_the_address_from_which_it_reaches_the_members(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.server.settings.own_addresses._source", {"198.51.100.2": "198.51.100.9"}.get)
     settings = NodeConfiguration(join=["unknown:7601", "db2:7601"])
     settled = settle_addresses(settings, is_new=True)

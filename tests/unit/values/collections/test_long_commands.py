@@ -33,7 +33,7 @@ def as_dict(flat: list[bytes]) -> dict[bytes, bytes]:
 @pytest.mark.slow
 @pytest.mark.sources
 @both_kinds
-def test_no_turn_touches_most_of_a_collection(conflicts: Conflicts, pages_per_turn: Longest, monkeypatch):
+def test_no_loop_turn_touches_most_of_a_collection(conflicts: Conflicts, pages_per_turn: Longest, monkeypatch):
     monkeypatch.setattr("quorate.values.collections.members._CHUNK_MEMBERS_MAX", 64)
     cluster, names = cluster_of(conflicts, fanout=4), [f"m{number:04}" for number in range(1_200)]
     monkeypatch.setattr("quorate.data.workspaces.workspace.PAGE_FANOUT", 4)

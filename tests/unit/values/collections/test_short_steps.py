@@ -55,7 +55,7 @@ def scored(prefix: str, count: int) -> list[Any]:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("at_replica", [True, False])
-def test_a_collection_that_expired_and_was_written_again(at_replica: bool, watch: Longest):
+def test_rewriting_an_expired_collection_takes_short_steps(at_replica: bool, watch: Longest):
     cluster = cluster_of("siblings", 4, fanout=4)
     redis = client(cluster, cluster.preference_list(b"k")[not at_replica][0])
     redis.call("ZADD", "b:k", *scored("old", 60))
@@ -78,7 +78,9 @@ RESETS = [["DEL"], ["EXPIRE", 100], ["SET", "text"], ["KV.DEL", "OP", "one"], ["
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("words", RESETS, ids=str)
-def test_a_reset_of_a_collection_with_sums_of_another_node(words: list[Any], watch: Longest, monkeypatch):
+def test_resetting_a_collection_with_another_nodes_counters_takes_short_steps(
+    words: list[Any], watch: Longest, monkeypatch
+):
     cluster = cluster_of("siblings", fanout=4)
     first, second, _ = cluster.preference_list(b"k")[0]
     cluster.kill(first)
@@ -102,7 +104,7 @@ def test_a_reset_of_a_collection_with_sums_of_another_node(words: list[Any], wat
 
 
 @both_kinds
-def test_a_long_write_at_a_coordinator_that_has_missed_one(conflicts: Conflicts, watch: Longest):
+def test_a_long_write_at_an_outdated_coordinator_takes_short_steps(conflicts: Conflicts, watch: Longest):
     cluster = cluster_of(conflicts, fanout=4)
     first, second, third = cluster.preference_list(b"k")[0]
     redis = client(cluster, first)
@@ -119,7 +121,7 @@ def test_a_long_write_at_a_coordinator_that_has_missed_one(conflicts: Conflicts,
 
 
 @pytest.mark.slow
-def test_writes_of_two_regions_meet_a_long_one(watch: Longest, monkeypatch: pytest.MonkeyPatch):
+def test_writes_of_two_regions_meet_a_long_write_in_short_steps(watch: Longest, monkeypatch: pytest.MonkeyPatch):
     cluster = cluster_of("siblings", 6, fanout=4, regions=("eu", "us"))
     near, far = client(cluster, 1), client(cluster, 2)
     near.call("HSET", "b:k", *fields(range(5)))
@@ -139,7 +141,9 @@ def test_writes_of_two_regions_meet_a_long_one(watch: Longest, monkeypatch: pyte
 
 
 @pytest.mark.extended
-def test_a_transaction_with_long_writes_of_several_keys(watch: Longest, monkeypatch: pytest.MonkeyPatch):
+def test_a_transaction_with_long_writes_of_several_keys_takes_short_steps(
+    watch: Longest, monkeypatch: pytest.MonkeyPatch
+):
     monkeypatch.setattr("quorate.data.workspaces.workspace.PAGE_FANOUT", 4)
     slow_down(monkeypatch, "quorate.node.common.pages.incremental_writes", 20)  # Longer than most requests may take.
     cluster = cluster_of("none", fanout=4)
@@ -150,7 +154,9 @@ def test_a_transaction_with_long_writes_of_several_keys(watch: Longest, monkeypa
     assert max(counts) < SHORT
 
 
-def test_a_long_write_after_many_short_ones_in_a_transaction(watch: Longest, monkeypatch: pytest.MonkeyPatch):
+def test_a_long_write_after_many_short_ones_in_a_transaction_takes_short_steps(
+    watch: Longest, monkeypatch: pytest.MonkeyPatch
+):
     monkeypatch.setattr("quorate.data.workspaces.drafts._READ_PER_STEP", 64)
     monkeypatch.setattr("quorate.data.workspaces.workspace.PAGE_FANOUT", 4)
     cluster = cluster_of("none", fanout=4)
@@ -161,7 +167,7 @@ def test_a_long_write_after_many_short_ones_in_a_transaction(watch: Longest, mon
     assert max(counts) < SHORT
 
 
-def test_a_long_write_of_an_expired_register(watch: Longest):
+def test_a_long_write_of_an_expired_register_takes_short_steps(watch: Longest):
     cluster = cluster_of("none", fanout=4)
     redis = client(cluster, 1)
     redis.call("SET", "b:k", "text", "PX", 10)
@@ -172,7 +178,7 @@ def test_a_long_write_of_an_expired_register(watch: Longest):
 
 
 @pytest.mark.extended
-def test_a_transaction_of_many_commands(monkeypatch: pytest.MonkeyPatch):
+def test_a_transaction_of_many_commands_takes_short_steps(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("quorate.api.resp.batches._COMMANDS_PER_STEP", 100)
     cluster = cluster_of("none", fanout=32)
     planned = calls_per_turn(cluster, monkeypatch, "quorate.api.resp.batches", "_use_of")

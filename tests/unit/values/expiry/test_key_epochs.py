@@ -25,7 +25,9 @@ def shown(record: Record) -> list[object]:
 @pytest.mark.sample(2)
 @pytest.mark.sources
 @pytest.mark.parametrize("names", [(LATEST, EXPIRY), (LATEST, LATEST), (EXPIRY, EXPIRY), (LATEST,)])
-def test_an_undisputed_claim_is_what_the_rules_decide(names: tuple[bytes, ...], monkeypatch: pytest.MonkeyPatch):
+def test_the_fast_path_for_an_undisputed_epoch_agrees_with_the_full_rules(
+    names: tuple[bytes, ...], monkeypatch: pytest.MonkeyPatch
+):
     values = (Element(b"ha", 1, 1, EARLY, b"1"), Element(b"hb", 1, 2, LATE, b"2"))
     records = []
     for claims in product(LIFETIMES, repeat=len(names)):

@@ -57,7 +57,7 @@ def test_texts_sort_by_bytes_and_then_by_key(one: bytes, other: bytes, key: byte
         (b"", None, None),
     ],
 )
-def test_the_field_of_a_json_value(value: bytes, text: bytes | None, number: bytes | None) -> None:
+def test_the_field_of_a_json_value_is_extracted(value: bytes, text: bytes | None, number: bytes | None) -> None:
     for index, expected in ((TEXT, text), (NUMBER, number)):
         terms = shown_terms(index, [Sibling(1, 1, 0, value)], Members())
         assert terms == (set() if expected is None else {term_of(index, expected)})

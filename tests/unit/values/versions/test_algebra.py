@@ -21,13 +21,13 @@ def put(record: Record | None, context: Context, actor: int, time: int, operatio
     return update(record, context, actor, time, b"%d" % time, "", VALUE, 0, operation)
 
 
-def test_a_first_put_is_event_one_of_its_actor() -> None:
+def test_a_first_put_has_counter_one_of_its_actor() -> None:
     record = update(None, EMPTY_CONTEXT, A, 10, b"v", "text/plain", VALUE, 99, 7)
     assert record == Record({A: 1}, [Sibling(A, 1, 10, b"v", "text/plain", VALUE, 99, 7)])
     assert context_of(record) == Context({A: 1}, 10)
 
 
-def test_nothing_has_the_empty_context() -> None:
+def test_an_absent_key_has_the_empty_context() -> None:
     assert context_of(None) == EMPTY_CONTEXT
 
 
@@ -43,15 +43,15 @@ def test_a_put_replaces_what_its_context_covers_and_nothing_else() -> None:
         check(record)
 
 
-def test_the_context_of_a_put_knows_all_that_its_writer_knew_before() -> None:
+def test_the_context_of_a_put_covers_all_that_its_writer_had_seen() -> None:
     first = put(put(None, EMPTY_CONTEXT, B, 9), EMPTY_CONTEXT, A, 10)
     assert [sibling.dot for sibling in first.siblings] == [(A, 1), (B, 1)]
     assert context_after(first, {B: 1}, first.siblings[0], 0).clock == {A: 1, B: 1}
     assert context_after(first, {}, first.siblings[0], 0).clock == {A: 1}
 
 
-def test_who_has_seen_an_event_of_a_put_replaces_what_it_went_on_as() -> None:
-    """And is later than that: an event is only ever replaced by a later one."""
+def test_a_context_that_covers_a_put_also_replaces_its_second_round() -> None:
+    """The put is also later than that context, because an event is only ever replaced by a later one."""
     gone_on = Record({B: 2}, [Sibling(B, 2, 20, b"20")])
     record = put(gone_on, Context({B: 1}, 5), A, 11)
     assert record == Record({A: 1, B: 2}, [Sibling(A, 1, 21, b"11")])
@@ -71,12 +71,12 @@ def test_a_put_changes_none_of_its_arguments() -> None:
     assert context == Context({A: 1}, 10)
 
 
-def test_a_put_that_is_not_later_than_its_context_is_our_bug() -> None:
+def test_a_put_that_is_not_later_than_its_context_raises_an_assertion() -> None:
     with pytest.raises(AssertionError):
         put(None, Context({A: 1}, 10), B, 10)
 
 
-def test_a_context_that_lies_about_its_time_does_not_put_effect_before_cause() -> None:
+def test_a_context_with_a_false_time_does_not_put_effect_before_cause() -> None:
     first = put(None, EMPTY_CONTEXT, A, 100)
     second = put(first, Context({A: 1}, 3), B, 4)
     assert [sibling.time for sibling in second.siblings] == [101]
@@ -124,7 +124,7 @@ def test_a_write_that_was_retried_elsewhere_is_shown_once() -> None:
     assert [sibling.dot for sibling in live_siblings(again, 0)] == [(B, 1), (A, BLOCK + 1)], "the oldest first"
 
 
-def test_who_has_seen_one_attempt_of_a_write_has_seen_them_all() -> None:
+def test_a_context_that_covers_one_attempt_of_a_write_covers_them_all() -> None:
     first = put(None, EMPTY_CONTEXT, A, 10, operation=77)
     record = put(put(first, EMPTY_CONTEXT, B, 11, operation=77), EMPTY_CONTEXT, make_actor(3, 1), 12)
     seen = Context({A: 1}, 10)
@@ -132,7 +132,7 @@ def test_who_has_seen_one_attempt_of_a_write_has_seen_them_all() -> None:
     assert context_after(record, {}, record.siblings[0], 0).clock == {A: 1, B: 1}
 
 
-def test_writes_without_an_operation_id_are_never_taken_for_one() -> None:
+def test_writes_without_an_operation_id_are_never_mistaken_for_one_write() -> None:
     record = put(put(None, EMPTY_CONTEXT, A, 10), EMPTY_CONTEXT, B, 10)
     assert len(live_siblings(record, 0)) == 2
     seen = Context({A: 1}, 10)
@@ -163,7 +163,7 @@ def test_an_operation_is_found_by_its_id_and_none_by_zero() -> None:
     assert has_operation(record, 0) is None
 
 
-def test_a_delete_names_the_writes_that_it_ends_and_a_put_those_that_were_retried() -> None:
+def test_a_delete_lists_the_writes_that_it_replaces_and_a_put_the_retried_ones() -> None:
     value = put(None, EMPTY_CONTEXT, A, 10, operation=7)
     assert put(value, context_of(value), A, 11).siblings[0].ended == ()
     deleted = update(value, context_of(value), A, 11, b"", "", TOMBSTONE, 0, 8)
@@ -178,7 +178,7 @@ def test_a_delete_names_the_writes_that_it_ends_and_a_put_those_that_were_retrie
     assert [sibling.time for sibling in elsewhere.siblings] == [9, 14], "here nobody has said who has ended"
 
 
-def test_an_event_remembers_the_latest_operations_that_it_ended() -> None:
+def test_a_write_remembers_the_latest_operations_that_it_replaced() -> None:
     record = None
     for operation in range(1, ENDED_MAX + 3):
         record = update(record, context_of(record), A, operation, b"", "", VALUE, 0, operation, True)

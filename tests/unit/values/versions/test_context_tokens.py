@@ -33,7 +33,7 @@ contexts = st.builds(
 
 
 def forged(payload: bytes) -> str:
-    """A token with a right checksum, whatever it holds."""
+    """Return a token with a valid checksum, whatever its content."""
     return (
         b2a_base64(payload + xxh32_digest(payload), newline=False)
         .decode()
@@ -88,7 +88,7 @@ def test_a_token_of_the_first_version_stays_readable() -> None:
     assert decode_context("AZKCzwABAAAAAAAFAs8AAgAAAAERcM0BLM8Bl3Qg3AAAB9xmZUE") == renumbered_context(context)
 
 
-def test_every_cut_is_noticed() -> None:
+def test_every_truncation_is_noticed() -> None:
     token = encode_context(Context({A: 3, B: 1}, 99 << 16))
     for length in range(1, len(token)):
         with pytest.raises(CallerError, match="malformed context"):
@@ -114,7 +114,7 @@ def test_every_changed_character_is_noticed() -> None:
 @pytest.mark.parametrize(
     "token", ["=", "A===", "%%%%", "AB CD", "AB\nCD", "+/+/", "ä" * 8, b"\xff\xfe\xfd\xfc", "AAAAA"]
 )
-def test_what_is_not_base64url_is_refused(token: str | bytes) -> None:
+def test_a_token_that_is_not_base64url_is_refused(token: str | bytes) -> None:
     with pytest.raises(CallerError, match="not base64url"):
         decode_context(token)
 
@@ -129,7 +129,7 @@ def test_garbage_is_refused_and_never_crashes(token: str | bytes) -> None:
 
 @examples(40)
 @given(st.binary(max_size=60))
-def test_garbage_with_a_right_checksum_is_refused_or_sane(packed: bytes) -> None:
+def test_garbage_with_a_correct_checksum_is_refused_or_valid(packed: bytes) -> None:
     try:
         context = decode_context(forged(b"\x01" + packed))
     except CallerError:

@@ -18,14 +18,14 @@ def random_element(random: Random, size: int) -> Element:
 
 
 def version(elements: list[Element], random: Random, changes: int) -> Record:
-    """Without some of `elements`, and with some others."""
+    """Return a version that lacks some of `elements`, and has some others."""
     kept = set(elements) - set(random.sample(elements, min(changes, len(elements))))
     kept |= {random_element(random, len(elements) + 1) for _ in range(changes)}
     return Record({actor: random.randrange(1, 10) for actor in ACTORS}, [], tuple(sorted(kept, key=place_of)))
 
 
 def merged_one_by_one(left: Record, right: Record) -> Elements:
-    """An element stands if the other side has it, too, or has not heard of its event."""
+    """An element stays if the other side has it too, or has not seen its event."""
     found = set(left.elements) & set(right.elements)
     for record, other in ((left, right), (right, left)):
         found |= {element for element in record.elements if element.counter > other.clock[element.actor]}
@@ -35,7 +35,7 @@ def merged_one_by_one(left: Record, right: Record) -> Elements:
 @pytest.mark.sample(8)
 @pytest.mark.parametrize("changes", [0, 1, 3, 30, 500])
 @pytest.mark.parametrize("size", [0, 1, 40, 256, 2_000])
-def test_merges_of_any_size(size: int, changes: int) -> None:
+def test_merges_of_any_size_equal_the_full_merge(size: int, changes: int) -> None:
     for seed in range(10):
         random = Random(seed)
         elements = list(dict.fromkeys([random_element(random, size + 1) for _ in range(size)]))

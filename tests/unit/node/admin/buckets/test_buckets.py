@@ -1,4 +1,4 @@
-"""Bucket properties beside a plan: what its proof rests on stays, everything else may change."""
+"""During a plan, the bucket properties that its safety depends on stay fixed, and all others may change."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def set_bucket(cluster: MembershipCluster, node: int, bucket: bytes, **changes: 
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("changes", [{"n": "2"}, {"r": "1"}, {"w": "1"}, {"w": "3", "ttl": "7"}])
-def test_what_the_proof_rests_on_stays_while_a_plan_is_under_way(changes: dict[str, str]) -> None:
+def test_properties_that_a_plan_depends_on_stay_fixed_during_it(changes: dict[str, str]) -> None:
     cluster = MembershipCluster(4)
     cluster.stock()
     cluster.wait_to_join(5)
@@ -46,7 +46,7 @@ def test_a_change_that_comes_during_a_short_plan_follows_it(stage: Stage) -> Non
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("stage", [Stage.READ_OLD, Stage.READ_NEW])
-def test_what_it_does_not_rest_on_changes_and_the_plan_goes_on(stage: Stage) -> None:
+def test_other_properties_change_and_the_plan_continues(stage: Stage) -> None:
     cluster = MembershipCluster(4)
     cluster.stock()
     cluster.begin(1, MembershipChange("leave", "n4"))
@@ -80,7 +80,7 @@ def test_a_bucket_with_another_n_is_moved_as_well() -> None:
                 assert [sibling.value for sibling in read.siblings] == [b"x-" + key], (number, bucket, key)
 
 
-def test_a_plan_that_was_shown_before_a_bucket_changed_is_made_anew() -> None:
+def test_a_plan_that_was_shown_before_a_bucket_changed_is_made_again() -> None:
     """It was made for another ring, and perhaps for other numbers of replicas."""
     cluster = MembershipCluster(4)
     change = MembershipChange("leave", "n4")

@@ -48,7 +48,7 @@ def holders(cluster: MembershipCluster) -> dict[int, int]:
     return {number: len(cluster.held(number)) for number in cluster.running() if cluster.held(number)}
 
 
-def test_buckets_that_inherit_it_share_a_pin_and_the_others_get_theirs_by_name() -> None:
+def test_buckets_that_inherit_the_placement_share_a_pin_and_others_get_theirs_by_name() -> None:
     table = BucketTable().changed(DEFAULTS, TOGETHER).changed(b"brief", {"ttl": "5"})
     table = table.changed(b"wide", {"placement": "spread"})
     assert [table.properties(name).pin for name in (DEFAULTS, b"any", b"brief", b"wide")] == [0, 0, 0, None]
@@ -112,7 +112,7 @@ def test_each_region_has_one_set_of_replicas() -> None:
     assert held == dict.fromkeys(eu + us, len(KEYS)) and len(held) == 6
 
 
-def test_a_new_cluster_can_have_it_as_its_default() -> None:
+def test_a_new_cluster_can_have_together_as_its_default() -> None:
     file = found_cluster("c", [member(1)], NodeConfiguration(partitions=16, as_redis=True))
     assert of_value(file.founding()).buckets.properties(b"any").pin == 0
 

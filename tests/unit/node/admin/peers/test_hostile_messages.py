@@ -77,7 +77,7 @@ CORPUS: list[PeerMessage] = [
 
 @pytest.mark.sample(10)
 @pytest.mark.parametrize("message", CORPUS, ids=lambda message: type(message).__name__)
-def test_what_no_node_sends_costs_the_connection_and_nothing_else(message: PeerMessage) -> None:
+def test_an_invalid_message_only_closes_the_connection(message: PeerMessage) -> None:
     cluster = SmallCluster()
     encoded = msgspec.msgpack.encode(message)
     with pytest.raises((PeerError, msgspec.ValidationError)):
@@ -100,7 +100,7 @@ def write_of(cluster: SmallCluster, key: bytes, body: bytes, **changes: Any) -> 
 
 @pytest.mark.parametrize("body", [b"", b"\xc0", b"\x92\x80\x91\x90", TORN, GOOD + b"\x00"])
 @pytest.mark.parametrize("compared", [False, True])
-def test_what_is_no_record_replaces_none(body: bytes, compared: bool) -> None:
+def test_an_invalid_record_replaces_no_record(body: bytes, compared: bool) -> None:
     """This holds even on the fast path, where the replica has exactly the record that the coordinator built on."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v", w=3)
@@ -125,7 +125,7 @@ def test_a_read_of_an_impossible_key_finds_nothing() -> None:
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_a_record_at_the_end_of_all_numbers_can_still_be_replaced(conflicts: str) -> None:
+def test_a_record_with_the_highest_counters_can_still_be_replaced(conflicts: str) -> None:
     cluster = SmallCluster()
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, reply))
     cluster.ring = cluster.nodes[1].view.ring
@@ -159,7 +159,7 @@ def test_a_stored_record_that_cannot_be_read_counts_as_lost() -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("port", PORTS)
-def test_a_share_of_the_fuzzers(port: str) -> None:
+def test_a_sample_of_the_fuzzers_messages_does_no_harm(port: str) -> None:
     report = fuzz(port, 1_500, seed=1)
     assert report.messages > 1_000
     assert [(fault.kind, fault.examples[:1]) for fault in report.faults] == []
@@ -167,7 +167,7 @@ def test_a_share_of_the_fuzzers(port: str) -> None:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("key", [b"\x00\x01", b"\x00\x01\x01b", b"\x00\x01\x40", b"\x00\x01\x00k", KEY])
-def test_a_stored_key_that_is_none_stops_no_background_work(key: bytes) -> None:
+def test_an_invalid_stored_key_stops_no_background_work(key: bytes) -> None:
     cluster = SmallCluster()
     for number in range(20):
         cluster.put(1, b"k%d" % number, b"v", w=3)

@@ -36,13 +36,13 @@ def knows(**changes: object) -> Own:
 
 
 @pytest.mark.parametrize("met", [[], [300], [200, 300], [100], [40, 50, 100]])
-def test_a_peer_that_knows_no_incarnation_that_this_store_has_forgotten_is_fine(met: list[int]) -> None:
+def test_a_store_is_current_if_its_peer_knows_no_incarnation_that_it_has_forgotten(met: list[int]) -> None:
     """Incarnations before the oldest remembered one were dropped on purpose, and prove nothing."""
     assert verdict(Greeting(0, {}, met)) is Verdict.FINE
 
 
 @pytest.mark.parametrize("met", [[250], [200, 250, 300], [150, 300]])
-def test_a_store_that_has_forgotten_a_incarnation_was_set_back(met: list[int]) -> None:
+def test_a_store_that_has_forgotten_an_incarnation_was_restored(met: list[int]) -> None:
     assert verdict(Greeting(0, {}, met)) is Verdict.SET_BACK
 
 
@@ -57,7 +57,7 @@ def test_a_store_that_has_forgotten_a_incarnation_was_set_back(met: list[int]) -
     ],
     ids=["as long", "noted a little late", "longer", "the present one", "an earlier one"],
 )
-def test_a_incarnation_that_lasted_longer_than_the_disk_knows_was_set_back(
+def test_an_incarnation_that_lasted_longer_than_the_disk_records_was_restored(
     met: list[int], lasted_ms: int, expected: Verdict
 ) -> None:
     """The snapshot was taken while the store was in use, so that no incarnation is missing."""
@@ -70,7 +70,7 @@ def test_a_new_store_has_forgotten_nothing() -> None:
     assert verdict(Greeting(0, {}, [50, 300]), knows(incarnations=[400])) is Verdict.FINE
 
 
-def test_a_process_that_has_sent_less_than_was_received_was_set_back_with_its_memory() -> None:
+def test_a_process_that_has_sent_less_than_its_peer_received_was_restored_with_its_memory() -> None:
     received = Greeting(0, {2: Contact(300, frames=1_000)}, [300])
     assert verdict(received, sent=1_000) is Verdict.FINE, "all of them arrived"
     assert verdict(received, sent=5_000) is Verdict.FINE, "some were lost"
@@ -79,7 +79,7 @@ def test_a_process_that_has_sent_less_than_was_received_was_set_back_with_its_me
     assert verdict(of_another_incarnation, sent=0) is Verdict.FINE
 
 
-def test_a_later_incarnation_than_the_present_one_is_a_copy_s_unless_nobody_knows_this_store() -> None:
+def test_a_later_incarnation_belongs_to_a_copy_unless_no_peer_knows_this_store() -> None:
     visited = Greeting(0, {}, [300, 400])
     assert verdict(visited) is Verdict.VISITED
     assert verdict(visited, knows(connected=False)) is Verdict.RESUMED
@@ -106,18 +106,20 @@ ALSO_N3 = knows(contacts={3: Contact(30, since_ms=HOUR)})
     ids=["the same", "another store beside it", "a restart just now", "an earlier one", "of former days", "of ours",
          "an empty disk that got its name", "a stranger"],
 )  # fmt: skip
-def test_two_stores_of_one_member_at_a_time_are_two_clusters(contacts: dict[int, Contact], expected: Verdict) -> None:
+def test_two_simultaneous_stores_of_one_member_mean_two_clusters(
+    contacts: dict[int, Contact], expected: Verdict
+) -> None:
     assert verdict(Greeting(HOUR, contacts), ALSO_N3) is expected
 
 
-def test_a_copy_that_ran_elsewhere_while_its_original_was_connected_is_no_restart() -> None:
-    """n1 is stopped for maintenance; the copy of it that has run all the morning finds its way here."""
+def test_a_copy_that_ran_while_its_original_was_connected_is_not_mistaken_for_a_restart() -> None:
+    """n1 is stopped for maintenance, and a copy of it that has been running elsewhere connects."""
     original = knows(contacts={1: Contact(9, since_ms=HOUR, last_ms=60_000)})
     assert verdict(Greeting(30_000, {}), original) is Verdict.FINE, "begun after the original was gone"
     assert verdict(Greeting(HOUR, {}), original) is Verdict.ALIEN
 
 
-def test_a_peer_that_is_known_stays_welcome_whoever_has_visited_it() -> None:
+def test_a_known_peer_stays_accepted_whichever_copies_have_connected_to_it() -> None:
     polluted = Greeting(HOUR, {3: Contact(31, since_ms=HOUR), 2: Contact(299, since_ms=HOUR)}, [299])
     assert verdict(polluted, ALSO_N3) is Verdict.ALIEN
     acquainted = knows(contacts={**ALSO_N3.contacts, 1: Contact(10, since_ms=HOUR)})
@@ -146,11 +148,11 @@ def test_greetings_are_bounded() -> None:
         Greeting(0, {}, [1] * (INCARNATIONS_MET_MAX + 1)),
     ],
 )
-def test_what_is_out_of_bounds_is_refused(greeting: Greeting) -> None:
+def test_a_greeting_with_values_out_of_range_is_refused(greeting: Greeting) -> None:
     with pytest.raises(PeerError, match="out of bounds"):
         decode_greeting(encode_greeting(greeting))
 
 
-def test_what_is_no_greeting_is_refused() -> None:
+def test_a_malformed_greeting_is_refused() -> None:
     with pytest.raises(PeerError, match="malformed"):
         decode_greeting(b"\xc1")

@@ -47,7 +47,7 @@ class Intruder(MembershipCluster):
         return following(base, replace(metadata, ring=ring), base.forced)
 
 
-def test_it_reads_and_writes_nothing() -> None:
+def test_a_peer_outside_the_ring_reads_and_writes_nothing() -> None:
     cluster = Intruder()
     assert isinstance(cluster.put(1, b"alice", b"4111-1111"), PutResult)
     cluster.connect_intruder()
@@ -59,7 +59,7 @@ def test_it_reads_and_writes_nothing() -> None:
     assert isinstance(found, GetResult) and [one.value for one in found.siblings] == [b"4111-1111"]
 
 
-def test_its_ring_is_not_believed_while_the_members_can_tell() -> None:
+def test_a_newcomers_ring_is_not_trusted_while_members_can_confirm_it() -> None:
     cluster = Intruder()
     cluster.connect_intruder()
     forged = cluster.forged()
@@ -70,7 +70,7 @@ def test_its_ring_is_not_believed_while_the_members_can_tell() -> None:
     assert NOBODY not in cluster.nodes[1].view.names
 
 
-def test_its_ring_is_believed_by_a_node_that_finds_nobody_else() -> None:
+def test_a_newcomers_ring_is_trusted_by_a_node_that_reaches_no_member() -> None:
     """All members that it knows may have left while it was away."""
     cluster = Intruder()
     cluster.connect_intruder()
@@ -80,7 +80,7 @@ def test_its_ring_is_believed_by_a_node_that_finds_nobody_else() -> None:
     assert NOBODY in cluster.nodes[1].view.names
 
 
-def test_one_that_has_joined_and_left_meanwhile_is_answered() -> None:
+def test_a_peer_that_has_joined_and_left_in_the_meantime_is_answered() -> None:
     """Otherwise it could not hand over what it holds, and would never end."""
     cluster = MembershipCluster(5)
     cluster.in_haste = False

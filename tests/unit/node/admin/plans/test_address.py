@@ -11,7 +11,7 @@ from tests.unit.membership_cluster import MembershipCluster
 
 
 def moved(cluster: MembershipCluster, number: int) -> None:
-    """The node starts again at other addresses."""
+    """Restart the node at other addresses."""
     cluster.kill(number)
     cluster.own[number] = msgspec.structs.replace(
         cluster.own[number],
@@ -22,7 +22,7 @@ def moved(cluster: MembershipCluster, number: int) -> None:
     cluster.join(number)
 
 
-def test_the_ring_says_where_a_member_is_now() -> None:
+def test_the_ring_records_a_members_new_address() -> None:
     cluster = MembershipCluster(3)
     cluster.stock()
     moved(cluster, 2)
@@ -34,7 +34,7 @@ def test_the_ring_says_where_a_member_is_now() -> None:
     assert cluster.ring_now().version == 2, "and once is enough"
 
 
-def test_a_member_that_is_where_it_was_decides_nothing() -> None:
+def test_a_member_at_an_unchanged_address_proposes_nothing() -> None:
     cluster = MembershipCluster(3)
     cluster.kill(2)
     cluster.join(2)
@@ -42,7 +42,7 @@ def test_a_member_that_is_where_it_was_decides_nothing() -> None:
     assert cluster.ring_now().version == 1
 
 
-def test_it_is_told_as_soon_as_there_is_a_majority() -> None:
+def test_a_new_address_is_recorded_as_soon_as_there_is_a_majority() -> None:
     cluster = MembershipCluster(3)
     cluster.kill(1)
     cluster.kill(3)
@@ -58,7 +58,7 @@ def test_it_is_told_as_soon_as_there_is_a_majority() -> None:
 
 
 @pytest.mark.extended
-def test_a_member_moves_while_a_plan_is_under_way() -> None:
+def test_a_member_moves_during_a_plan() -> None:
     cluster = MembershipCluster(4)
     cluster.stock()
     cluster.begin(1, MembershipChange("leave", "n4"))

@@ -38,7 +38,7 @@ def write_and_read_all(cluster: MembershipCluster, through: list[int]) -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("stage", [Stage.READ_OLD, Stage.READ_NEW])
-def test_writes_and_reads_of_every_partition_go_on_without_the_newcomer(stage: Stage) -> None:
+def test_writes_and_reads_of_every_partition_continue_without_the_newcomer(stage: Stage) -> None:
     cluster, _ = joining(3, stage)
     write_and_read_all(cluster, [1, 2, 3])
 
@@ -47,7 +47,7 @@ def test_writes_and_reads_of_every_partition_go_on_without_the_newcomer(stage: S
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("dead", [1, 2, 3])
 @pytest.mark.parametrize("size", [3, 5])
-def test_so_they_do_without_the_newcomer_and_one_member(size: int, dead: int) -> None:
+def test_writes_and_reads_continue_without_the_newcomer_and_one_member(size: int, dead: int) -> None:
     """The joining node has no data yet. With three members and R=W=2, one member may fail, as it may without a plan."""
     cluster, newcomer = joining(size, Stage.READ_OLD)
     cluster.kill(dead)
@@ -61,7 +61,7 @@ def test_so_they_do_without_the_newcomer_and_one_member(size: int, dead: int) ->
         assert len(set(map(tuple, values.values()))) == 1 and values[1], key
 
 
-def test_what_was_written_while_both_were_away_is_on_two_nodes_when_they_come_back_empty_handed() -> None:
+def test_writes_during_both_absences_are_on_two_nodes_when_both_return_without_them() -> None:
     """The write counts as being on W nodes of both sides, so it must survive even if the plan is aborted."""
     cluster, _ = joining(3, Stage.READ_OLD)
     cluster.kill(3)

@@ -24,7 +24,7 @@ def refusal(cluster: MembershipCluster, change: MembershipChange) -> str:
     return result.message
 
 
-def test_a_candidate_is_noted_and_told_where_it_stands() -> None:
+def test_a_candidate_is_recorded_and_told_its_status() -> None:
     cluster = MembershipCluster(3)
     reply = ask(cluster, candidacy())
     assert (reply.refused, reply.ring) == ("", without_secrets(cluster.founding))
@@ -50,13 +50,13 @@ def test_a_candidate_is_noted_and_told_where_it_stands() -> None:
         ({"http_address": "h" * 256 + ":7501"}, "more than 260 characters"),
     ],
 )
-def test_what_cannot_become_a_member_is_told_why(changes: dict[str, Any], reason: str) -> None:
+def test_an_invalid_candidate_is_told_the_reason(changes: dict[str, Any], reason: str) -> None:
     cluster = MembershipCluster(3)
     assert reason in ask(cluster, candidacy(**changes)).refused
     assert waiting(cluster) == []
 
 
-def test_bounds_themselves_are_let_in() -> None:
+def test_values_exactly_at_the_limits_are_accepted() -> None:
     cluster = MembershipCluster(3)
     address = "h" * 255 + ":7601"
     bounds: list[dict[str, Any]] = [
@@ -85,7 +85,7 @@ def test_a_member_whose_disk_was_lost_gets_its_identity_back() -> None:
     assert waiting(cluster) == [], "no operator has to accept it"
 
 
-def test_a_member_that_anybody_can_reach_keeps_its_identity() -> None:
+def test_a_member_that_any_node_can_reach_keeps_its_identity() -> None:
     """N1 cannot reach n2, and n3 can."""
     cluster = MembershipCluster(3)
     cluster.cut(1, 2)
@@ -96,7 +96,7 @@ def test_a_member_that_anybody_can_reach_keeps_its_identity() -> None:
 
 
 def test_a_minority_gives_no_identity_back() -> None:
-    """The others may all be well, on the other side of a split network."""
+    """The others may all be healthy, on the other side of a network partition."""
     cluster = MembershipCluster(5)
     for number in (3, 4, 5):
         cluster.kill(number)
@@ -122,13 +122,13 @@ def test_a_split_network_gives_no_identity_back() -> None:
     assert ask_for_a_place(cluster, "n4").returns_as == cluster.own[4].id
 
 
-def test_a_member_that_still_asks_is_told_the_ring_and_not_noted() -> None:
+def test_a_member_that_still_asks_to_join_gets_the_ring_and_is_not_recorded() -> None:
     cluster = MembershipCluster(3)
     assert ask(cluster, candidacy(2)).refused == ""
     assert waiting(cluster) == []
 
 
-def test_a_node_that_was_removed_is_refused_for_ever() -> None:
+def test_a_node_that_was_removed_is_refused_forever() -> None:
     cluster = MembershipCluster(4)
     cluster.begin(1, MembershipChange("leave", "n4"))
     cluster.until_steady()
@@ -138,7 +138,7 @@ def test_a_node_that_was_removed_is_refused_for_ever() -> None:
     assert ask(cluster, candidacy(8, name="n4")).refused == "", "its name is free again"
 
 
-def test_who_falls_silent_is_forgotten() -> None:
+def test_a_silent_candidate_is_forgotten() -> None:
     cluster = MembershipCluster(3)
     ask(cluster, candidacy())
     cluster.world.run(SILENT_AFTER_MS - 100)
@@ -148,7 +148,7 @@ def test_who_falls_silent_is_forgotten() -> None:
     assert "waiting nodes: none" in refusal(cluster, MembershipChange("join", "n7"))
 
 
-def test_of_too_many_the_one_that_was_silent_for_longest_makes_room() -> None:
+def test_the_longest_silent_candidate_is_dropped_at_the_limit() -> None:
     """Anyone with the cluster secret can invent candidates. Those must not keep real ones out."""
     cluster = MembershipCluster(3)
     for index in range(10, 10 + CANDIDATES_MAX):
@@ -159,7 +159,7 @@ def test_of_too_many_the_one_that_was_silent_for_longest_makes_room() -> None:
     assert len(present) == CANDIDATES_MAX and {"n7", "n10"} <= set(present) and "n11" not in present
 
 
-def test_of_two_with_one_name_the_id_says_which() -> None:
+def test_two_candidates_with_one_name_are_distinguished_by_id() -> None:
     cluster = MembershipCluster(3)
     ask(cluster, candidacy(7))
     ask(cluster, candidacy(8, name="n7"))
@@ -167,7 +167,7 @@ def test_of_two_with_one_name_the_id_says_which() -> None:
     assert cluster.plan(1, MembershipChange("join", f"{8:032x}"))["kind"] == "join"
 
 
-def test_a_wish_for_somebody_who_is_not_there_says_what_to_do() -> None:
+def test_a_request_for_an_unknown_node_gives_advice() -> None:
     cluster = MembershipCluster(3)
     message = refusal(cluster, MembershipChange("join", "n9"))
     assert "quorate start --name n9" in message and "127.0.0.1:7601" in message

@@ -21,7 +21,7 @@ def stocked(size: int, **more: object) -> MembershipCluster:
 
 
 @pytest.mark.extended
-def test_a_member_leaves_and_ends_when_nothing_needs_it() -> None:
+def test_a_leaving_member_exits_when_it_is_no_longer_needed() -> None:
     cluster = stocked(4)
     cluster.begin(2, LEAVE)
     cluster.run_until(lambda: cluster.ended == [2], "it says that it has nothing more to do")
@@ -39,7 +39,7 @@ def test_a_member_that_has_stopped_leaves_without_being_waited_for() -> None:
 
 
 @pytest.mark.extended
-def test_a_removed_node_that_comes_back_is_no_member_and_ends() -> None:
+def test_a_removed_node_that_returns_is_not_a_member_and_exits() -> None:
     cluster = stocked(4)
     cluster.kill(2)
     cluster.begin(1, MembershipChange("leave", "n2", stopped=True))
@@ -65,7 +65,7 @@ def test_a_member_is_replaced(stopped: bool) -> None:
     assert cluster.ring_now().owners == [4 if owner == 2 else owner for owner in before]
 
 
-def test_a_change_that_nobody_votes_for_at_first_is_not_planned_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_change_that_gets_no_votes_at_first_is_not_planned_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Planning can stall a busy node until its peers disconnect. If each attempt planned again, none would succeed."""
     cluster = stocked(4)
     change = MembershipChange("weight", "n2", weight=3)
@@ -112,7 +112,7 @@ def test_another_zone_moves_replicas_and_no_tokens() -> None:
     assert all(len({zones[number] for number in found.read_replicas}) == 3 for found in view.bucket(b"b").placements)
 
 
-def test_a_host_that_leaves_too_few_is_refused() -> None:
+def test_a_host_change_that_leaves_too_few_hosts_is_refused() -> None:
     cluster = MembershipCluster(3)
     result = cluster.call(lambda reply: cluster.nodes[1].plan(MembershipChange("relocate", "n1", host="h2"), reply))
     assert isinstance(result, Failure)
@@ -120,14 +120,14 @@ def test_a_host_that_leaves_too_few_is_refused() -> None:
 
 
 @pytest.mark.parametrize("change", [{}, {"zone": "z"}, {"zone": "z" * 261}, {"host": "a\nb"}])
-def test_places_that_change_nothing_or_cannot_be_are_refused(change: dict[str, str]) -> None:
+def test_unchanged_or_invalid_hosts_and_zones_are_refused(change: dict[str, str]) -> None:
     cluster = MembershipCluster(3)
     result = cluster.call(lambda reply: cluster.nodes[1].plan(MembershipChange("relocate", "n1", **change), reply))
     assert isinstance(result, Failure) and result.kind == "caller"
 
 
 @pytest.mark.parametrize("weight", [0, -1, 1_001, 1 << 70])
-def test_a_weight_that_no_member_can_have_is_refused_with_the_reason(weight: int) -> None:
+def test_an_invalid_weight_is_refused_with_the_reason(weight: int) -> None:
     """A weight of 1 << 70 cannot be encoded, and must give an error instead of an exception without a reply."""
     cluster = MembershipCluster(3)
     change, node = MembershipChange("weight", "n1", weight=weight), cluster.nodes[2]
@@ -138,7 +138,7 @@ def test_a_weight_that_no_member_can_have_is_refused_with_the_reason(weight: int
         assert isinstance(result, Failure) and result.kind == "caller" and "from 1 to 1000" in result.message
 
 
-def test_a_weight_that_moves_no_replica_is_one_version() -> None:
+def test_a_weight_that_moves_no_replica_takes_one_ring_version() -> None:
     """With three members, each stores every partition, whoever owns it."""
     cluster = MembershipCluster(1)
     cluster.begin(1, MembershipChange("weight", "n1", weight=2))
@@ -147,7 +147,7 @@ def test_a_weight_that_moves_no_replica_is_one_version() -> None:
 
 
 @pytest.mark.extended
-def test_a_plan_is_taken_back_as_long_as_the_side_before_is_read() -> None:
+def test_a_plan_can_be_aborted_while_reads_use_the_old_replicas() -> None:
     cluster = stocked(3)
     candidate = cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", "n4"))
@@ -165,7 +165,7 @@ def test_a_plan_is_taken_back_as_long_as_the_side_before_is_read() -> None:
 
 
 @pytest.mark.extended
-def test_a_newcomer_whose_plan_was_taken_back_ends() -> None:
+def test_a_newcomer_whose_plan_was_aborted_exits() -> None:
     cluster = stocked(3)
     cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", "n4"))
@@ -181,7 +181,7 @@ def test_a_newcomer_whose_plan_was_taken_back_ends() -> None:
     assert [member.number for member in cluster.ring_now().members] == [1, 2, 3, 5]
 
 
-def test_what_was_written_during_a_plan_that_was_taken_back_is_not_lost() -> None:
+def test_writes_during_an_aborted_plan_are_not_lost() -> None:
     cluster = stocked(3)
     cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", "n4"))
@@ -196,7 +196,7 @@ def test_what_was_written_during_a_plan_that_was_taken_back_is_not_lost() -> Non
 
 
 @pytest.mark.extended
-def test_a_plan_that_is_read_by_already_can_only_go_forward() -> None:
+def test_a_plan_cannot_be_aborted_once_reads_have_moved() -> None:
     cluster = stocked(3)
     cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", "n4"))
@@ -209,7 +209,7 @@ def test_a_plan_that_is_read_by_already_can_only_go_forward() -> None:
     assert isinstance(nothing, Failure) and "no plan is in progress" in nothing.message
 
 
-def test_nothing_is_done_by_looking_at_a_plan() -> None:
+def test_previewing_a_plan_changes_nothing() -> None:
     cluster = stocked(4)
     document = cluster.plan(1, LEAVE)
     assert document["id"] == cluster.plan(3, LEAVE)["id"], "every member makes the same plan"

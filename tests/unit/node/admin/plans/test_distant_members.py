@@ -30,7 +30,7 @@ class DistantCluster(MembershipCluster):
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("place", ["eu", "ap"])
-def test_nodes_join_and_leave(place: str) -> None:
+def test_distant_nodes_join_and_leave(place: str) -> None:
     cluster = DistantCluster(place)
     cluster.stock()
     found = cluster.wait_to_join(4)

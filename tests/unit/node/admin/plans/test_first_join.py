@@ -67,7 +67,7 @@ def test_writes_go_on_while_the_second_node_starts_and_joins() -> None:
 
 
 @pytest.mark.slow
-def test_a_newcomer_that_never_connects_has_its_plan_taken_back() -> None:
+def test_the_plan_is_aborted_if_the_newcomer_never_connects() -> None:
     cluster = invited()
     cluster.world.run(30_000)
     assert cluster.stage(1) == Stage.CONNECT
@@ -84,7 +84,7 @@ def test_a_newcomer_that_never_connects_has_its_plan_taken_back() -> None:
     cluster.check_all()
 
 
-def test_a_newcomer_that_dies_later_is_named_with_the_way_out(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_newcomer_that_dies_later_is_named_with_advice(caplog: pytest.LogCaptureFixture) -> None:
     """The joining node may hold a write by then, so only the operator may abort."""
     cluster = invited()
     cluster.run_until(lambda: cluster.starting == 2, "it is told")

@@ -23,7 +23,7 @@ def force(cluster: MembershipCluster, node: int, lost: list[str]) -> Admin | Fai
     return result
 
 
-def test_nothing_is_decided_without_a_majority_and_that_is_said() -> None:
+def test_nothing_is_decided_without_a_majority_and_the_error_explains_that() -> None:
     cluster = survivor()
     answers: list[Admin | Failure] = []
     cluster.nodes[1].set_bucket(b"b", {"ttl": "9"}, answers.append)
@@ -33,7 +33,7 @@ def test_nothing_is_decided_without_a_majority_and_that_is_said() -> None:
     assert cluster.nodes[1].ring().version == 1
 
 
-def test_the_last_of_three_goes_on_alone_with_all_that_it_held() -> None:
+def test_the_last_of_three_nodes_continues_alone_with_all_its_data() -> None:
     cluster = survivor()
     assert isinstance(force(cluster, 1, ["n2", "n3"]), Admin)
     cluster.until_steady()
@@ -48,7 +48,7 @@ def test_the_last_of_three_goes_on_alone_with_all_that_it_held() -> None:
     assert isinstance(lowered, Admin), "and it decides by itself"
 
 
-def test_those_who_were_given_up_come_back_as_no_members() -> None:
+def test_members_that_were_forced_out_return_as_non_members() -> None:
     cluster = survivor()
     force(cluster, 1, ["n2", "n3"])
     cluster.until_steady()
@@ -92,7 +92,7 @@ def test_one_of_the_survivors_forces_and_the_others_follow() -> None:
         assert values in ([b"v-" + key], [])
 
 
-def test_what_makes_no_sense_is_refused() -> None:
+def test_an_invalid_force_is_refused() -> None:
     cluster = survivor()
     for lost, reason in (
         (["n1"], "Run the command on another node"),

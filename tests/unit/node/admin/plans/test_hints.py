@@ -51,7 +51,7 @@ def test_hints_for_a_member_that_left_go_to_its_successors() -> None:
 
 
 @pytest.mark.extended
-def test_a_leaver_hands_over_what_it_kept_before_it_ends() -> None:
+def test_a_leaving_member_hands_over_its_hints_before_it_exits() -> None:
     cluster = with_hints()
     kept = cluster.hints()[LEAVER][AWAY]
     cluster.wait_to_join(6)
@@ -73,7 +73,7 @@ def test_a_leaver_hands_over_what_it_kept_before_it_ends() -> None:
 
 
 @pytest.mark.extended
-def test_a_leaver_does_not_wait_for_a_home_that_stays_away() -> None:
+def test_a_leaving_member_does_not_wait_for_an_absent_replica() -> None:
     """The leaver delivers its hints to the key's other replicas instead."""
     cluster = with_hints()
     replaced(cluster)
@@ -85,7 +85,7 @@ def test_a_leaver_does_not_wait_for_a_home_that_stays_away() -> None:
 
 
 @pytest.mark.extended
-def test_a_leaver_that_is_killed_on_its_way_out_goes_on_when_it_is_started_again() -> None:
+def test_a_leaving_member_that_is_killed_continues_after_a_restart() -> None:
     cluster = with_hints()
     kept = cluster.hints()[LEAVER]
     cluster.wait_to_join(6)
@@ -100,7 +100,7 @@ def test_a_leaver_that_is_killed_on_its_way_out_goes_on_when_it_is_started_again
 
 
 @pytest.mark.extended
-def test_the_only_copy_of_a_write_leaves_with_nobody() -> None:
+def test_no_leaving_member_takes_the_only_copy_of_a_write_with_it() -> None:
     """The leaver acknowledged the write with W=1 as a fallback, and one of the key's replicas stays down."""
     cluster = MembershipCluster(5)
     keys = [
@@ -131,7 +131,7 @@ def test_the_only_copy_of_a_write_leaves_with_nobody() -> None:
 
 
 @pytest.mark.slow
-def test_a_leaver_keeps_what_its_home_refuses() -> None:
+def test_a_leaving_member_keeps_hints_that_their_replica_refuses() -> None:
     """The replica is reachable, but its disk accepts no writes for now."""
     cluster = with_hints()
     kept = cluster.hints()[LEAVER][AWAY]
@@ -150,7 +150,7 @@ def test_a_leaver_keeps_what_its_home_refuses() -> None:
 
 
 @pytest.mark.slow
-def test_a_leaver_that_nobody_can_be_reached_from_keeps_everything() -> None:
+def test_a_leaving_member_that_reaches_no_node_keeps_everything() -> None:
     cluster = with_hints()
     kept = cluster.hints()[LEAVER][AWAY]
     cluster.wait_to_join(6)

@@ -6,7 +6,7 @@ from quorate.dynamo.ring.transition import Stage
 from tests.unit.membership_cluster import JOIN, KEYS, joining
 
 
-def test_a_fourth_node_joins_by_itself_once_it_was_let_in() -> None:
+def test_a_fourth_node_joins_automatically_once_it_is_accepted() -> None:
     cluster = joining()
     cluster.begin(1, JOIN)
     stages = []
@@ -27,7 +27,7 @@ def test_a_fourth_node_joins_by_itself_once_it_was_let_in() -> None:
         assert len(cluster.held(number)) < len(KEYS), "and they hold less than all"
 
 
-def test_it_joins_where_all_nodes_compare_all_the_time() -> None:
+def test_a_node_joins_while_anti_entropy_runs_constantly() -> None:
     cluster = joining(anti_entropy=True)
     cluster.begin(2, JOIN)
     cluster.check_all()

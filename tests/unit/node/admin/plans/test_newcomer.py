@@ -46,7 +46,7 @@ def write_all(cluster: MembershipCluster) -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("stage", [Stage.READ_OLD, Stage.READ_NEW])
 @pytest.mark.parametrize("after_ms", AFTER_MS)
-def test_writes_succeed_without_it_and_it_comes_back_and_the_plan_is_finished(stage: Stage, after_ms: int) -> None:
+def test_writes_succeed_without_the_newcomer_and_the_plan_finishes_when_it_returns(stage: Stage, after_ms: int) -> None:
     cluster = killed_in(stage, after_ms)
     write_all(cluster)
     cluster.world.run(20_000)
@@ -61,7 +61,7 @@ def test_writes_succeed_without_it_and_it_comes_back_and_the_plan_is_finished(st
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("after_ms", [0, 2, 20])
-def test_a_plan_that_waits_for_a_dead_newcomer_is_taken_back(after_ms: int) -> None:
+def test_a_plan_that_waits_for_a_dead_newcomer_is_aborted(after_ms: int) -> None:
     cluster = killed_in(Stage.READ_OLD, after_ms)
     cluster.world.run(10_000)
     assert cluster.stage(1) == Stage.READ_OLD, "it died before it was filled"
@@ -103,7 +103,7 @@ def said_filled(cluster: MembershipCluster, listener: int) -> bool:
 
 
 @pytest.mark.extended
-def test_what_a_wiped_newcomer_had_said_does_not_move_the_plan_on() -> None:
+def test_reports_from_before_a_newcomer_was_wiped_do_not_advance_the_plan() -> None:
     """The node had reported a finished bootstrap, which gossip still shows, and loses its disk before the next
     stage."""
     cluster = entered()
@@ -130,7 +130,7 @@ def test_what_a_wiped_newcomer_had_said_does_not_move_the_plan_on() -> None:
 
 
 @pytest.mark.extended
-def test_it_is_filled_when_that_is_durable_and_not_before() -> None:
+def test_a_newcomer_counts_as_filled_only_once_its_data_is_durable() -> None:
     cluster = entered()
     cluster.run_until(lambda: cluster.nodes[4].ring().version == 3, "it goes by the plan")
     engine = cluster.engines[4]
@@ -164,7 +164,7 @@ def test_a_write_during_a_plan_needs_w_of_both_sides() -> None:
 
 
 @pytest.mark.slow
-def test_who_was_filled_for_one_plan_is_filled_again_for_the_next() -> None:
+def test_a_node_filled_for_one_plan_is_filled_again_for_the_next() -> None:
     cluster = entered()
     cluster.until_steady()
     cluster.wait_to_join(5)
@@ -185,7 +185,7 @@ def filled_for(cluster: MembershipCluster, version: int) -> bool:
 
 
 @pytest.mark.extended
-def test_what_was_filled_for_a_plan_that_was_taken_back_counts_for_no_other() -> None:
+def test_data_filled_for_an_aborted_plan_counts_for_no_other() -> None:
     cluster = MembershipCluster(5)
     cluster.stock()
     change = MembershipChange("weight", "n2", weight=4)

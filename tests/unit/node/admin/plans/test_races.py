@@ -17,7 +17,7 @@ STEPS = range(1, 14)
 """Covers all messages of a proposer among three voters (prepares, accepts and announcements), and a few more."""
 
 
-def test_of_two_plans_at_once_the_second_is_refused_while_the_first_is_under_way() -> None:
+def test_the_second_of_two_concurrent_plans_is_refused() -> None:
     cluster = MembershipCluster(4)
     cluster.stock()
     changes = {1: MembershipChange("leave", "n3"), 2: MembershipChange("leave", "n4")}
@@ -79,7 +79,7 @@ class Cut(Exception):
 
 
 def kill_after(cluster: MembershipCluster, number: int, messages: int) -> None:
-    """The node is killed right after it has sent so many messages about the decision."""
+    """Kill the node right after it has sent this many messages about the decision."""
     transmit = cluster.transmit
     left = messages
 
@@ -99,7 +99,7 @@ def kill_after(cluster: MembershipCluster, number: int, messages: int) -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("messages", STEPS)
-def test_the_proposer_dies_after_each_of_its_messages(messages: int) -> None:
+def test_a_change_survives_the_proposers_death_after_each_message(messages: int) -> None:
     """The plan either finishes or never begins, and all members agree on which, including the restarted proposer."""
     cluster = MembershipCluster(4)
     cluster.stock()
@@ -126,7 +126,7 @@ def test_the_proposer_dies_after_each_of_its_messages(messages: int) -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("messages", STEPS)
-def test_the_proposer_of_a_stage_dies_after_each_of_its_messages(messages: int) -> None:
+def test_a_plan_survives_the_death_of_a_stages_proposer_after_each_message(messages: int) -> None:
     """Whichever stage's proposer dies, the others finish the plan."""
     cluster = MembershipCluster(5)
     cluster.stock()
@@ -166,7 +166,7 @@ def deaf_and_once_only(monkeypatch: pytest.MonkeyPatch, cluster: MembershipClust
     return tried
 
 
-def test_a_change_that_another_proposer_brings_to_its_end_is_not_called_refused(
+def test_a_change_that_another_proposer_completes_is_not_reported_as_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """n1 receives no votes, and n2 completes n1's proposal. n1 must report success, and not apply its change again."""
@@ -205,7 +205,7 @@ def test_a_change_is_done_when_the_ring_with_it_is_durable_and_not_refused_meanw
     assert isinstance(answers[0], Admin) and answers[0].document["ttl"] == 7, answers
 
 
-def test_a_change_that_the_disk_does_not_take_once_it_was_decided_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_decided_change_that_the_disk_refuses_has_an_unknown_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
     """n1 hears that its change was decided, and then its disk fails. The other members use the new ring, and n1 does
     not."""
     cluster, answers = MembershipCluster(3), list[Admin | Failure]()

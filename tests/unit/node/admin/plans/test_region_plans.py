@@ -62,7 +62,7 @@ def test_a_region_gets_all_data_once_it_has_n_nodes() -> None:
 
 
 @pytest.mark.slow
-def test_what_a_new_region_is_given_crosses_the_long_line_once() -> None:
+def test_data_for_a_new_region_crosses_the_long_link_once() -> None:
     far: list[bytes] = []
     near: list[bytes] = []
 
@@ -80,7 +80,7 @@ def test_what_a_new_region_is_given_crosses_the_long_line_once() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("region", [[4, 5, 6], [1, 2, 3]])
-def test_a_region_is_removed_and_leaves_what_it_held(region: list[int]) -> None:
+def test_a_removed_region_hands_over_its_data(region: list[int]) -> None:
     cluster = with_second_region()
     left = [number for number in (1, 2, 3, 4, 5, 6) if number not in region]
     for one in region:
@@ -129,7 +129,7 @@ def test_a_region_that_left_hands_over_its_last_writes_when_others_can_be_reache
 
 
 @pytest.mark.slow
-def test_each_region_has_to_have_a_write_also_while_clients_are_handed_over() -> None:
+def test_every_region_must_get_a_write_even_while_clients_are_handed_over() -> None:
     cluster = with_second_region()
     cluster.wait_to_join(7, region="ap")
     cluster.begin(1, MembershipChange("join", "n7"))
@@ -150,7 +150,7 @@ def test_each_region_has_to_have_a_write_also_while_clients_are_handed_over() ->
 
 
 @pytest.mark.slow
-def test_one_of_three_nodes_of_a_region_does_not_just_leave() -> None:
+def test_one_of_a_regions_three_nodes_cannot_simply_leave() -> None:
     cluster = with_second_region()
     ring = cluster.ring_now()
     with pytest.raises(CallerError, match="n=3 needs 3 nodes"):
@@ -166,7 +166,7 @@ def test_a_new_node_without_a_region_is_refused_where_all_have_one() -> None:
         plan_replace(ring, [2], [msgspec.structs.replace(member(4), region="us")], quorums)
 
 
-def test_a_region_that_had_no_name_gets_one_and_keeps_its_data_where_it_is() -> None:
+def test_naming_an_unnamed_region_moves_no_data() -> None:
     cluster = MembershipCluster(3)
     ring = cluster.ring_now()
     plan = plan_rename(ring, "", "eu", cluster.nodes[1].view.quorums)
@@ -200,7 +200,7 @@ def test_a_region_joins_where_buckets_are_kept_by_some_regions_only(changes: dic
 @pytest.mark.slow
 @pytest.mark.parametrize("regions", ["ap", "eu,ap", "us,ap"])
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-def test_a_region_leaves_before_others_that_buckets_name(regions: str, conflicts: str) -> None:
+def test_a_region_can_leave_before_other_regions_that_buckets_name(regions: str, conflicts: str) -> None:
     cluster = MembershipCluster(9, regions=["eu", "us", "ap"])
     cluster.stock()
     set_bucket(cluster, b"carts", regions=regions, conflicts=conflicts)
@@ -215,7 +215,7 @@ def test_a_region_leaves_before_others_that_buckets_name(regions: str, conflicts
 
 
 @pytest.mark.slow
-def test_what_a_majority_of_three_regions_has_decided_a_majority_of_two_reads() -> None:
+def test_a_majority_of_two_regions_reads_what_a_majority_of_three_decided() -> None:
     together = BucketProperties(conflicts="none", strict=True, regions="eu,us,ap")
     cluster = MembershipCluster(9, regions=["eu", "us", "ap"], defaults=together)
     for value in (b"old", b"new"):  # The new ones are with us, and one node of each other region.
@@ -254,7 +254,7 @@ def test_a_region_that_gives_a_bucket_up_still_finds_what_it_has_acknowledged() 
 
 
 @pytest.mark.slow
-def test_a_node_that_was_restarted_still_hands_over_what_it_keeps_no_more() -> None:
+def test_a_restarted_node_still_hands_over_partitions_that_it_no_longer_owns() -> None:
     cluster = MembershipCluster(9, regions=["eu", "us", "ap"])
     cluster.stock()
     cluster.kill(EU[1])  # So the others cannot hand over yet.
@@ -268,7 +268,7 @@ def test_a_node_that_was_restarted_still_hands_over_what_it_keeps_no_more() -> N
 
 
 @pytest.mark.slow
-def test_a_newcomer_that_is_cut_off_from_the_data_does_not_keep_the_others_from_it() -> None:
+def test_a_newcomer_that_is_cut_off_from_the_data_does_not_block_the_others() -> None:
     cluster = MembershipCluster(6, regions=["eu", "us"])
     set_bucket(cluster, b"b", regions="eu")
     cluster.until_steady()

@@ -1,4 +1,5 @@
-"""Staleness as a node tells it: what it measures of its own requests, and that it is worked out bit by bit."""
+"""The staleness that a node reports: what it measures of its own requests, and that it computes the estimate in
+steps."""
 
 from __future__ import annotations
 
@@ -63,7 +64,7 @@ def test_an_idle_cluster_says_that_it_has_not_measured_enough() -> None:
 
 
 @pytest.mark.slow
-def test_every_r_and_w_is_told_of_with_the_present_ones_marked() -> None:
+def test_every_r_and_w_is_reported_with_the_current_ones_marked() -> None:
     cluster = measured_cluster()
     found = ask(cluster, b"carts")
     assert (found["ready"], found["bucket"], found["seen_by"]) == (True, "carts", "n1")
@@ -93,7 +94,7 @@ def test_every_r_and_w_is_told_of_with_the_present_ones_marked() -> None:
 
 
 @pytest.mark.slow
-def test_a_replica_that_is_slow_is_seen_in_what_is_told() -> None:
+def test_a_slow_replica_shows_in_the_estimate() -> None:
     slow = SmallCluster(3)
     slow.delay_ms[3] = 30
     for number in range(PUTS):
@@ -106,7 +107,7 @@ def test_a_replica_that_is_slow_is_seen_in_what_is_told() -> None:
 
 
 @pytest.mark.slow
-def test_one_computation_is_for_all_who_look_within_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_computation_serves_all_requests_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = measured_cluster()
     runs: list[int] = []
     run = Trials.run
@@ -125,7 +126,7 @@ def test_one_computation_is_for_all_who_look_within_a_while(monkeypatch: pytest.
 
 
 @pytest.mark.slow
-def test_a_bucket_of_another_n_is_computed_for_itself_and_another_r_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_another_n_needs_its_own_computation_and_another_r_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = measured_cluster()
     made: list[Trials] = []
     monkeypatch.setattr(Trials, "__init__", _noting(Trials.__init__, made))
@@ -157,14 +158,14 @@ def test_a_single_replica_is_certain_without_any_measurement() -> None:
 
 
 @pytest.mark.extended
-def test_what_is_long_ago_does_not_count() -> None:
+def test_old_measurements_do_not_count() -> None:
     cluster = measured_cluster()
     cluster.world.run(2 * STALENESS_GENERATION_MS + 1)
     assert ask(cluster)["reason"] == "not enough measurements yet (0 of 1000)"
 
 
 @pytest.mark.extended
-def test_a_fenced_node_says_why_it_tells_nothing() -> None:
+def test_a_fenced_node_reports_why_it_has_no_estimate() -> None:
     cluster = measured_cluster()
     cluster.nodes[1].on_disk_failed(StorageError("the disk is gone"))
     assert ask(cluster)["reason"] == "this node is not accepting writes: the disk is gone"

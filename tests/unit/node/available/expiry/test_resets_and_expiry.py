@@ -36,7 +36,7 @@ def test_a_reset_removes_only_the_increments_that_it_has_seen(conflicts: str, re
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_a_put_with_a_context_leaves_the_increments_since_its_read(conflicts: str) -> None:
+def test_a_put_with_a_context_keeps_the_increments_since_its_read(conflicts: str) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, "INCRBY b:k 5")
     for node in cluster.nodes:
@@ -73,7 +73,7 @@ def test_a_put_resets_a_counter_that_its_coordinator_has_never_seen() -> None:
         ("ZADD b:k 1 a; EXPIRE b:k 2", "ZINCRBY b:k 1 a", "ZINCRBY b:k 5 a", "ZSCORE b:k a", b"5"),
     ],
 )
-def test_a_write_after_the_expiry_meets_what_the_other_side_did_before_it(
+def test_a_write_after_the_expiry_merges_with_the_other_sides_earlier_writes(
     before: str, extension: str, after_expiry: str, read: str, expected: Any
 ) -> None:
     cluster = RedisCluster()

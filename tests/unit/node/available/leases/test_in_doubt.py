@@ -43,7 +43,7 @@ from tests.unit.takes import TAKES, change_after_each_prepare, faults_of, left_i
 @pytest.mark.slow
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
 @pytest.mark.parametrize("origin", ["first", "fallback"])
-def test_whenever_a_fault_begins_the_outcome_is_known(creation: str, take: str, wanted: list[bytes], origin: str):
+def test_the_outcome_is_known_whenever_a_fault_begins(creation: str, take: str, wanted: list[bytes], origin: str):
     cluster = TaggedCluster()
     node = getattr(cluster, origin)
     for name, (begin, end) in faults_of(cluster, node).items():
@@ -90,7 +90,7 @@ def test_whenever_a_fault_begins_the_outcome_is_known(creation: str, take: str, 
         ("SET @ 100; INCRBY @ 5", "GETDEL @", "RENAME @ @to", []),
     ],
 )
-def test_a_take_gets_what_no_other_client_has_got(conflicts, creation, take, meanwhile, wanted) -> None:
+def test_a_pop_gets_only_data_that_no_other_client_got(conflicts, creation, take, meanwhile, wanted) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_key(f"{creation}; wait 10; PING"))
     client = left_in_doubt(cluster, take)
@@ -136,7 +136,7 @@ def test_a_long_pop_gets_the_members_that_another_has_left() -> None:
     assert sorted(early + share + cluster.call(cluster.first, on_key("wait 1000; SMEMBERS @"))) == members
 
 
-def test_a_value_that_keeps_changing_is_taken_as_it_was_prepared() -> None:
+def test_a_value_that_keeps_changing_is_popped_as_it_was_prepared() -> None:
     cluster = TaggedCluster()
     notices = change_after_each_prepare(cluster, 100, lambda message: False)
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"%d" % (len(notices) - 1)
@@ -158,7 +158,7 @@ def test_completion_records_survive_restarts(meanwhile: str, wanted: bytes | Non
 
 
 @pytest.mark.sources
-def test_a_take_that_ignores_completion_records_is_caught() -> None:
+def test_a_pop_that_ignores_completion_records_is_caught() -> None:
     with caught("a-take-in-doubt-ignores-receipts"):
         test_completion_records_survive_restarts("SPOP @", None)
 
@@ -214,7 +214,7 @@ def test_replicas_that_have_dropped_completion_records_do_not_let_data_repeat(mo
 
 
 @pytest.mark.slow
-def test_completion_records_are_left_only_for_a_while_after_an_in_doubt_take() -> None:
+def test_completion_records_are_written_only_for_a_while_after_a_pop_in_doubt() -> None:
     cluster = TaggedCluster()
 
     def leaves_completion_records() -> bool:
@@ -266,7 +266,7 @@ def test_data_that_only_its_coordinator_had_does_not_come_back_with_it(creation,
     assert cluster.call(cluster.first, on_key("wait 3000; EXISTS @")) == 0
 
 
-def test_a_take_is_not_settled_by_replicas_that_have_yet_to_get_its_data() -> None:
+def test_a_pop_is_not_settled_by_replicas_that_lack_its_data() -> None:
     cluster, late = TaggedCluster("w=1"), []
     disagree(cluster)
     end = drop(cluster, lambda *sent: isinstance(sent[2], (Write, HintedWrite, WriteBatch)) and not late.append(sent))
@@ -410,7 +410,7 @@ def test_each_increment_is_reset_once_through_random_faults(layout: type[TaggedC
 
 @pytest.mark.slow
 @pytest.mark.sources
-def test_the_faults_show_a_missing_completion_record() -> None:
+def test_the_random_faults_catch_a_missing_completion_record() -> None:
     with planted("a-take-in-doubt-ignores-receipts"), pytest.raises(AssertionError, match="Counter"):
         for seed in range(40):  # It ends at the first that shows the bug.
             assert_each_job_once(TaggedCluster(), seed)

@@ -1,4 +1,4 @@
-"""A take stays in doubt while members or disks change."""
+"""A pop or GETDEL stays in doubt while members or disks change."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def change_settings(cluster: TaggedCluster) -> None:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("rival", ["before", "after", None])
 @pytest.mark.parametrize("event", [replace_second, join_many, restart_replicas, change_settings])
-def test_one_client_gets_the_value(event: Callable[[TaggedCluster], None], rival: str | None) -> None:
+def test_exactly_one_client_gets_the_value(event: Callable[[TaggedCluster], None], rival: str | None) -> None:
     cluster = TaggedCluster()
     client = cut_off_with_prepare(cluster)
     assert rival != "before" or cluster.call(cluster.first, on_key("GETDEL @")) == b"job"
@@ -126,7 +126,7 @@ def test_completion_records_are_found_on_the_replicas_of_a_ring_that_the_origin_
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("is_told", [True, False])
-def test_a_replica_that_is_set_back_does_not_deny_a_completion_record(is_told: bool) -> None:
+def test_a_restored_replica_does_not_deny_a_completion_record(is_told: bool) -> None:
     """Its machine cannot show that the copy is old. Either no peer can, or one does so before another restart."""
     cluster = TaggedCluster()
     client, (witness, restored, third) = cut_off_with_prepare(cluster), replicas(cluster)

@@ -119,7 +119,7 @@ def test_a_move_holds_back_another_coordinator(cluster: TaggedCluster) -> None:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("skew_ms", [0, 400])
-def test_a_write_that_was_overtaken_is_unknown_and_replaces_nothing(cluster: TaggedCluster, skew_ms: int) -> None:
+def test_an_overtaken_write_has_an_unknown_outcome_and_replaces_nothing(cluster: TaggedCluster, skew_ms: int) -> None:
     cluster.call(cluster.first, "SET b:{k} a")
     cluster.ports[cluster.first].skew_ms += skew_ms
     disagree(cluster)
@@ -271,7 +271,7 @@ def test_another_region_changes_ttls_while_a_replica_is_down() -> None:
     assert any(isinstance(message, ForwardExpiry) for _, _, message in cluster.sent)
 
 
-def test_a_forwarded_ttl_without_an_answer_is_unknown() -> None:
+def test_an_unanswered_forwarded_ttl_change_has_an_unknown_outcome() -> None:
     cluster = TwoRegions()
     cluster.call(2, "SET b:{k} a")
     cluster.muted.add(cluster.first)
@@ -286,7 +286,7 @@ def test_changes_of_a_ttl_do_not_starve_a_move(cluster: TaggedCluster) -> None:
     assert (moved, replies[0], replies[-1]) == (b"OK", 1, 0)
 
 
-def test_a_replica_grants_rivals_one_after_the_other_and_the_oldest_first() -> None:
+def test_a_replica_grants_competing_leases_one_at_a_time_and_the_oldest_first() -> None:
     table = LeaseTable()
 
     def grants(member: int, number: int, kind: int, since_ms: int, now_ms: int) -> bool:

@@ -12,7 +12,7 @@ from tests.unit.element_changes import add, assert_equal_copies, held, increment
 from tests.unit.small_cluster import SmallCluster
 
 
-def test_every_client_gets_another_number() -> None:
+def test_every_client_gets_a_different_number() -> None:
     cluster = SmallCluster()
     assert sorted(increment_through(cluster, *[1, 2, 3] * 20)) == list(range(1, 61))
     assert cluster.counter("cell_writes_in_two_rounds") == 0
@@ -32,7 +32,7 @@ def test_another_replica_takes_over(nodes: int) -> None:
     assert_equal_copies(cluster)
 
 
-def test_a_node_that_is_alone_with_its_clients_goes_on() -> None:
+def test_an_isolated_node_keeps_serving_its_clients() -> None:
     cluster = SmallCluster()
     first, *others = cluster.preference_list(b"k")[0]
     for other in others:

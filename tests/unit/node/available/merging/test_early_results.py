@@ -50,7 +50,7 @@ def test_no_result_is_sent_early_if_it_needs_more(how: dict):
     assert (count(cluster, EarlyResult), count(cluster, ForwardReply)) == (0, 1)
 
 
-def test_a_node_that_is_no_replica_waits_for_the_result():
+def test_a_node_that_is_not_a_replica_waits_for_the_result():
     cluster, _ = cluster_with_hash(4)
     assert client(cluster, cluster.preference_list(b"k")[1][0]).call("HSET", "b:k", "new", 1) == 1
     assert (count(cluster, EarlyResult), count(cluster, ForwardReply)) == (0, 1)

@@ -33,7 +33,7 @@ from tests.unit.element_changes import TIMEOUT_MS, add, assert_equal_copies, cha
 from tests.unit.small_cluster import SmallCluster
 
 
-def test_a_hash_a_set_a_sorted_set_and_a_counter() -> None:
+def test_hashes_sets_sorted_sets_and_counters_can_be_written_and_read() -> None:
     cluster = SmallCluster()
     assert change(cluster, 1, field(b"a", b"1"), field(b"b", b"2")) == [ADDED, ADDED]
     assert change(cluster, 2, field(b"a", b"1"), field(b"b", b"3")) == [UNCHANGED, CHANGED]
@@ -70,7 +70,7 @@ def test_scores_may_be_infinite() -> None:
     assert_equal_copies(cluster)
 
 
-def test_a_score_is_answered_as_readers_get_it() -> None:
+def test_a_returned_score_equals_what_readers_get() -> None:
     """Floating-point sums depend on their order, and the increments of one node are added first."""
     cluster = SmallCluster()
     name = SORTED_SET + b"m"
@@ -80,13 +80,13 @@ def test_a_score_is_answered_as_readers_get_it() -> None:
     assert held(cluster) == {b"m": score_in(answered)}
 
 
-def test_clearing_what_is_not_there_writes_nothing() -> None:
+def test_clearing_an_absent_element_writes_nothing() -> None:
     cluster = SmallCluster()
     assert change(cluster, 1, Change(CLEAR, SET)) == [0]
     assert cluster.bodies(b"k") == [None, None, None]
 
 
-def test_a_string_is_counted_up() -> None:
+def test_a_numeric_string_can_be_incremented() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"41")
     assert change(cluster, 2, increment()) == [42]
@@ -115,7 +115,7 @@ def test_a_key_has_one_type() -> None:
     assert_equal_copies(cluster)
 
 
-def test_what_is_empty_is_gone_and_leaves_a_tombstone() -> None:
+def test_an_emptied_collection_is_deleted_and_leaves_a_tombstone() -> None:
     cluster = SmallCluster()
     change(cluster, 1, add(b"x"), add(b"y"))
     assert change(cluster, 2, remove(b"x"), remove(b"y")) == [1, 1]
@@ -148,7 +148,7 @@ def test_the_ttl_that_a_bucket_gives_counts_from_the_last_write() -> None:
     assert held(cluster) is None
 
 
-def test_all_of_it_expires_and_then_begins_anew() -> None:
+def test_a_collection_expires_whole_and_then_starts_again() -> None:
     cluster = SmallCluster()
     now_ms = cluster.ports[1].wall_ms()
     assert change(cluster, 1, add(b"x"), Change(ASSIGN, EXPIRY, now_ms + 1_000)) == [ADDED, ADDED]
@@ -165,7 +165,7 @@ def test_all_of_it_expires_and_then_begins_anew() -> None:
 
 
 @pytest.mark.parametrize("behind", [1, 2, 3])
-def test_a_coordinator_that_missed_a_write_answers_by_what_others_hold(behind: int) -> None:
+def test_a_coordinator_that_missed_a_write_answers_from_the_other_replicas(behind: int) -> None:
     """Each of the three replicas coordinates in its turn; one of them was cut off before."""
     cluster = SmallCluster()
     change(cluster, 1, add(b"old"), add(b"kept"))
@@ -246,10 +246,10 @@ def test_a_large_unpaged_set_is_decoded_once() -> None:
     ],
     ids=["remove", "remove the last", "add", "assign if absent"],
 )
-def test_one_of_two_writers_is_told_that_it_did_it(
+def test_only_one_of_two_writers_is_told_that_it_made_the_change(
     before: list[Change], written: Change, told: int, slow_ms: int, gap_ms: int
 ) -> None:
-    """Else neither would do the job that both have taken out of a set, and that is there no more."""
+    """Otherwise neither worker would run a job that both have removed from a set."""
     cluster = SmallCluster()
     if before:
         change(cluster, 3, *before)
@@ -283,8 +283,8 @@ def test_an_unpaged_collection_has_a_limit_and_shrinks_above_it() -> None:
 
 
 @pytest.mark.slow
-def test_many_small_writes_of_one_event_reach_the_limit() -> None:
-    """Members are counted when the room that was found runs out, not with each write."""
+def test_many_small_writes_in_one_batch_reach_the_limit() -> None:
+    """Members are counted only when the last known headroom runs out, not on each write."""
     write = ElementWrite(None, actor=1 << 48, time=1, now_ms=1)
     for begin in range(0, ELEMENTS_MAX, 20_000):
         write.apply(tuple([add(b"%d" % number) for number in range(begin, begin + 20_000)]))
@@ -296,7 +296,7 @@ def test_many_small_writes_of_one_event_reach_the_limit() -> None:
     assert write.apply((add(b"another"),)) == [ADDED]
 
 
-def test_a_write_may_change_the_type_for_those_after_it() -> None:
+def test_a_write_may_change_the_type_for_later_writes() -> None:
     write = ElementWrite(None, actor=1 << 48, time=1, now_ms=1)
     write.apply((add(b"a"), add(b"b")))
     with pytest.raises(WrongType):
@@ -328,7 +328,7 @@ A, B = 1 << 48, 2 << 48
         ([(b"sa", 3 << 48, 1)], False),
     ],
 )
-def test_a_record_of_a_peer_has_its_elements_in_order(places: list[tuple[bytes, int, int]], valid: bool) -> None:
+def test_a_peers_record_must_have_its_elements_in_order(places: list[tuple[bytes, int, int]], valid: bool) -> None:
     record = Record({A: 2, B: 1}, [], tuple([Element(name, actor, counter, 1) for name, actor, counter in places]))
     if valid:
         assert record_of_peer(encode_record(record)) == record

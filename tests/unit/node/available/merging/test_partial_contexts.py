@@ -29,7 +29,7 @@ def test_the_write_is_refused_if_a_counter_has_grown_since_the_read(commands: st
     assert cluster.call(cluster.first, f"KV.DEL b:k CTX {cluster.context()}; EXISTS b:k") == 0
 
 
-def test_it_is_also_refused_if_the_collection_has_shrunk() -> None:
+def test_the_write_is_also_refused_if_the_collection_has_shrunk() -> None:
     cluster = RedisCluster()
     context = read_context(cluster, HASHES["large"])
     cluster.call(cluster.first, "HDEL b:k " + " ".join(f"f{number}" for number in range(50)))

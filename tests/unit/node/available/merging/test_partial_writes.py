@@ -36,7 +36,8 @@ def test_only_the_new_member_is_sent() -> None:
 
 
 def test_replicas_that_hold_another_record_get_the_whole_one() -> None:
-    """It counts only then: they refuse the edits, and answer the whole record with what they held beside it."""
+    """The write counts only then. The replicas refuse the edits, and answer the whole record with their other
+    values."""
     cluster = large_set()
     change(cluster, 1, add(b"seen"))
     cluster.world.run(100)
@@ -51,7 +52,7 @@ def test_replicas_that_hold_another_record_get_the_whole_one() -> None:
     assert_equal_copies(cluster)
 
 
-def test_edits_that_do_not_make_the_record_are_refused() -> None:
+def test_edits_that_do_not_produce_the_record_are_refused() -> None:
     cluster = large_set()
     change(cluster, 1, Change(ASSIGN, HASH + b"f", b"v"), key=b"other")
     change(cluster, 1, add(b"new"))

@@ -53,7 +53,7 @@ def test_a_waiting_write_does_not_begin_after_a_pause_beyond_its_time_limit() ->
 
 @pytest.mark.parametrize("gap_ms", range(1, 5))
 def test_what_was_written_before_counts_although_others_write_meanwhile(gap_ms: int) -> None:
-    """Node 1 has missed that the lock was taken and the job done; and while it writes, another node does, too."""
+    """Node 1 has missed that the lock was taken and the job done. While it writes, another node writes too."""
     cluster = SmallCluster()
     change(cluster, 1, field(b"job", b"open"))
     behind(cluster, 1, field(b"lock", b"theirs"), Change(REMOVE, HASH + b"job"))
@@ -89,8 +89,8 @@ def test_a_write_that_fails_by_a_bug_does_not_hold_up_the_others() -> None:
 
 
 @pytest.mark.parametrize("w", [1, 2, 3])
-def test_nothing_to_do_is_only_said_of_what_w_nodes_hold(w: int) -> None:
-    """The first addition was stored on one node alone, and its client asks again: what it is told must last."""
+def test_no_change_is_reported_only_if_w_nodes_hold_the_value(w: int) -> None:
+    """The first addition was stored on only one node, and its client retries. The reply must be durable."""
     cluster = SmallCluster()
     change(cluster, 1, add(b"n"))
     cluster.world.run(10)

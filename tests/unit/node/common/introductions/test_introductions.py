@@ -12,7 +12,7 @@ from tests.unit.small_cluster import SmallCluster
 
 
 def usable(cluster: SmallCluster, number: int) -> dict[int, bool]:
-    """Who uses `number`, and whom it uses."""
+    """Return the nodes that use `number`, and those that it uses."""
     others = [other for other in cluster.nodes if other != number]
     used = {other: cluster.nodes[other].peers.usable(number) for other in others}
     uses = [cluster.nodes[number].peers.usable(other) for other in others]

@@ -1,4 +1,5 @@
-"""Clusters whose members are 1, 40 and 150 ms apart: far is not sick, and near replicas are asked first."""
+"""Members that are 1, 40 and 150 ms apart: a distant peer does not count as failing, and near replicas are asked
+first."""
 
 from __future__ import annotations
 
@@ -59,7 +60,9 @@ def answer(detector: FailureDetector, latencies_ms: Mapping[int, float], answers
 @examples(30)
 @given(st.lists(st.floats(0.1, 400.0), min_size=1, max_size=12), st.floats(1.0, 1.2), st.randoms())
 @example([10.0, 1.0], 1.2, random.Random(1))
-def test_no_peer_is_unwell_for_being_far(distances_ms: list[float], jitter: float, draws: random.Random) -> None:
+def test_no_peer_counts_as_unhealthy_for_being_distant(
+    distances_ms: list[float], jitter: float, draws: random.Random
+) -> None:
     latencies_ms = {2 + index: distance_ms for index, distance_ms in enumerate(distances_ms)}
     detector = detector_at(latencies_ms)
     for peer, distance_ms in latencies_ms.items():
@@ -77,8 +80,8 @@ def test_clear_differences_of_distance_alone_decide_the_order() -> None:
     assert detector_at(FAR_AWAY).farther == {4: 1, 5: 1, 6: 1, 7: 2, 8: 2, 9: 2}
 
 
-def test_load_moves_no_near_peer_away() -> None:
-    """Nothing is answered at once then, and the fastest answers of a while differ by chance."""
+def test_load_does_not_make_a_near_peer_seem_distant() -> None:
+    """Under load no answer is immediate, and the fastest answers of each period differ by chance."""
     detector = detector_at({2: 0.5, 3: 0.5, 4: 0.5})
     for turn in range(1, 100):
         fastest_ms = {2: 1.0, 3: 9.0, 4: 21.0}
@@ -122,7 +125,7 @@ def test_the_distance_of_a_peer_without_traffic_is_kept_and_probed() -> None:
 
 
 @pytest.mark.parametrize("far", [{}, {4: 80.0, 5: 81.0, 6: 300.0, 7: 301.0}])
-def test_a_near_peer_that_begins_to_take_100_ms_is_found_after_as_many_answers_as_ever(far: dict[int, float]) -> None:
+def test_a_near_peer_that_slows_to_100_ms_is_detected_after_the_usual_number_of_answers(far: dict[int, float]) -> None:
     detector = detector_at({2: 1.0, 3: 1.0} | far)
     answers = 0
     while not detector.slow:
@@ -133,7 +136,7 @@ def test_a_near_peer_that_begins_to_take_100_ms_is_found_after_as_many_answers_a
     assert answers <= 3
 
 
-def test_a_slow_peer_is_asked_before_those_that_are_farther_than_it_is_slow() -> None:
+def test_a_slow_peer_is_asked_before_peers_whose_distance_exceeds_its_delay() -> None:
     detector = detector_at({2: 1.0, 3: 1.0, 4: 80.0, 5: 300.0})
     answer(detector, {2: 1.0, 3: 150.0}, 200)
     detector.tick(TICK_INTERVAL_MS)
@@ -156,7 +159,7 @@ def test_the_near_peers_show_whether_this_node_hears_anything(silent: list[int],
     assert detector.judge_silence(quiet_ms, 1_000.0) == judged
 
 
-def test_a_single_near_peer_shows_nothing_of_this_node_and_its_silence_is_judged_with_all_others() -> None:
+def test_a_single_near_peer_says_nothing_about_this_node_and_is_judged_with_all_others() -> None:
     detector = detector_at({2: 0.3, 3: 80.0, 4: 300.0})
     assert detector.judge_silence({2: 30.0}, 1_000.0) == [2]
 
@@ -173,14 +176,14 @@ def reads_asked(cluster: SmallCluster, reader: int) -> list[int]:
 
 
 def opinions(cluster: SmallCluster, number: int) -> dict[str, list[int]]:
-    """Those of a node's opinions that say that something is wrong."""
+    """Return the node's opinions of its peers that report a problem."""
     detector = cluster.nodes[number].peers.detector
     found = {"suspects": detector.suspects, "slow": detector.slow, "silent": detector.silent}
     return {name: list(peers) for name, peers in found.items() if peers}
 
 
 @pytest.mark.slow
-def test_far_members_are_not_taken_for_sick() -> None:
+def test_distant_members_are_not_mistaken_for_failing_ones() -> None:
     cluster = far_apart()
     for round_ in range(40):
         for number in cluster.nodes:
@@ -244,8 +247,8 @@ def test_the_status_has_reports_of_all_members() -> None:
         assert [member["report"]["state"] for member in result.document["members"]] == ["up"] * len(REGIONS)
 
 
-def test_all_nodes_hand_a_put_to_the_same_replica_wherever_they_are() -> None:
-    """Two that write one key without conflicts at the same time would hinder each other."""
+def test_all_nodes_forward_a_put_to_the_same_replica_wherever_they_are() -> None:
+    """Two nodes that write one `conflicts=none` key at the same time would hinder each other."""
     together = BucketProperties(conflicts="none", strict=True, regions="eu,us")
     cluster = SmallCluster(6, defaults=together, regions=("eu", "us"))
     cluster.delay_ms = {2: 100, 4: 100, 6: 100}
@@ -256,7 +259,7 @@ def test_all_nodes_hand_a_put_to_the_same_replica_wherever_they_are() -> None:
 
 
 def test_changes_of_a_key_still_go_through_one_replica() -> None:
-    """Else two clients could get the same number."""
+    """Otherwise two clients could get the same number."""
     first = SmallCluster().preference_list(b"k")[0][0]
     cluster = far_apart({1: "eu", 2: "eu", 3: "eu"} | {first: "us"})
     cluster.world.run(1_000)
@@ -265,7 +268,7 @@ def test_changes_of_a_key_still_go_through_one_replica() -> None:
 
 
 @pytest.mark.slow
-def test_a_neighbour_that_waits_for_other_regions_is_not_taken_for_slow() -> None:
+def test_a_neighbour_that_waits_for_other_regions_is_not_mistaken_for_slow() -> None:
     """With `w=each`, a put that is handed to a replica nearby comes back when the farthest region has it."""
     places = {number: "ap" if number % 2 else "eu" for number in range(1, 11)}
     cluster = SmallCluster(10, defaults=BucketProperties(every_region=True), regions=("ap", "eu"), places=places)
@@ -278,7 +281,7 @@ def test_a_neighbour_that_waits_for_other_regions_is_not_taken_for_slow() -> Non
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bucket", [{"every_region": True}, {"conflicts": "none", "strict": True, "regions": "ap,eu"}])
-def test_a_node_whose_requests_wait_for_other_regions_is_not_taken_for_overloaded(bucket: dict[str, Any]) -> None:
+def test_a_node_whose_requests_wait_for_other_regions_is_not_mistaken_for_overloaded(bucket: dict[str, Any]) -> None:
     places = {number: "ap" if number % 2 else "eu" for number in range(1, 7)}
     cluster = SmallCluster(6, defaults=BucketProperties(**bucket), regions=("ap", "eu"), places=places)
     replies: list[PutResult | Failure] = []
@@ -311,8 +314,8 @@ def test_the_second_phase_of_a_write_without_conflicts_is_not_measured_from_the_
 
 
 @pytest.mark.slow
-def test_two_far_apart_that_write_the_same_key_without_conflicts_let_each_other_finish() -> None:
-    """Each goes on for itself, as when they do not reach each other for a while."""
+def test_two_distant_writers_of_one_conflicts_none_key_let_each_other_finish() -> None:
+    """Each node acts on its own, as when they cannot reach each other for a while."""
     places = {number: "ap" if number % 2 else "eu" for number in range(1, 7)}
     together = BucketProperties(conflicts="none", strict=True, regions="ap,eu")
     cluster = SmallCluster(6, defaults=together, regions=("ap", "eu"), places=places)
@@ -351,7 +354,7 @@ def late_read(places: dict[int, str], late: int) -> tuple[SmallCluster, float]:
     ],
 )
 def test_a_read_asks_one_more_replica_when_it_may_help(places: dict[int, str], after_ms: float) -> None:
-    """After as long as the one it waits for may take, and as long as the other would; or when it is overdue."""
+    """The extra read is sent after the expected times of both replicas have passed, or when the first is overdue."""
     cluster, began_ms = late_read(places, late=2)
     first = reads_asked(cluster, 1)
     if first != [2]:  # It was the turn of the other one, which is as near.

@@ -35,7 +35,7 @@ def cut_off(nodes: SmallCluster, region: tuple[int, ...]) -> None:
 
 
 def all_replicas(nodes: SmallCluster, key: bytes) -> list[int]:
-    """Who holds it."""
+    """Return the nodes that hold the key."""
     return [number for number, body in zip(nodes.nodes, nodes.bodies(key), strict=True) if body is not None]
 
 
@@ -68,7 +68,7 @@ def test_a_write_goes_once_to_each_other_region_and_is_passed_on_there() -> None
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("region", [US, EU])
-def test_a_region_that_is_cut_off_goes_on_and_converges(region: tuple[int, ...]) -> None:
+def test_a_region_that_is_cut_off_keeps_serving_and_converges(region: tuple[int, ...]) -> None:
     nodes = cluster()
     nodes.put(1, b"old", b"before")
     nodes.world.run(10)
@@ -99,7 +99,7 @@ def test_with_w_each_a_write_waits_for_all_regions() -> None:
 
 
 def test_with_w_each_replicas_before_and_after_a_plan_count_in_other_regions() -> None:
-    """Of the replicas that are read, and not only one of them and two that are new."""
+    """The write must reach the replicas that serve reads, and not just one of them and two new ones."""
     said: list[Status] = []
     far = SimpleNamespace(
         ports=SimpleNamespace(
@@ -127,7 +127,7 @@ def test_a_region_that_falls_silent_leaves_a_write_with_w_each_in_doubt() -> Non
     assert isinstance(result, Failure) and result.kind == "unknown" and "regions" in result.message
 
 
-def test_one_region_decides_where_there_are_no_conflicts() -> None:
+def test_one_region_decides_conflicts_none_writes() -> None:
     nodes = cluster(defaults=BucketProperties(conflicts="none", strict=True))
     assert isinstance(nodes.put(US[0], b"key", b"value"), PutResult)
     assert nodes.values(AP[1], b"key") == [b"value"]
@@ -136,7 +136,7 @@ def test_one_region_decides_where_there_are_no_conflicts() -> None:
     assert isinstance(nodes.put(US[0], b"key", b"other"), Failure)
 
 
-def test_a_write_says_which_region_it_needs() -> None:
+def test_a_failed_write_names_the_region_that_it_needs() -> None:
     nodes = cluster(defaults=BucketProperties(regions="us,ap"))
     cut_off(nodes, EU)
     refused = nodes.put(EU[0], b"key", b"value")
@@ -167,7 +167,7 @@ def test_a_deleted_key_stays_deleted_in_a_region_that_was_away() -> None:
 
 
 @pytest.mark.slow
-def test_a_region_that_has_lost_all_disks_says_nothing_before_it_has_its_data_again() -> None:
+def test_a_region_that_has_lost_all_disks_answers_nothing_until_it_is_refilled() -> None:
     nodes = cluster(anti_entropy=True)
     nodes.put(EU[0], b"key", b"value")
     nodes.world.run(20)
@@ -221,7 +221,7 @@ def test_a_region_with_a_single_node_left_is_sent_everything_again() -> None:
 
 
 @pytest.mark.extended
-def test_where_a_key_is_tells_of_all_regions() -> None:
+def test_where_reports_the_copies_in_all_regions() -> None:
     nodes = cluster()
     nodes.put(EU[0], b"key", b"value")
     nodes.world.run(10)
@@ -234,7 +234,7 @@ def test_where_a_key_is_tells_of_all_regions() -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("defaults", [BucketProperties(), BucketProperties(every_region=True)])
-def test_a_node_with_a_full_disk_keeps_no_write_from_its_region(defaults: BucketProperties) -> None:
+def test_a_node_with_a_full_disk_does_not_block_writes_to_its_region(defaults: BucketProperties) -> None:
     nodes = cluster(defaults=defaults)
     fill_disks(nodes, US[0])
     for number in range(20):

@@ -22,7 +22,7 @@ NOTICED_MS = SILENT_MS + (AGED_TICKS + 1) * TICK_MS
 # --- the judgement ---
 
 
-def test_a_peer_is_silent_after_a_while_and_only_if_its_answers_do_not_always_take_so_long() -> None:
+def test_a_peer_counts_as_silent_after_a_while_unless_its_answers_are_always_that_slow() -> None:
     silence = Silence()
     assert silence.judge({2: SILENT_MS - 1}, {}, 4, 1_000.0) == []
     assert silence.judge({2: SILENT_MS}, {2: SILENT_MS / TIMES_USUAL + 1}, 4, 1_000.0) == []
@@ -33,21 +33,21 @@ def test_a_peer_is_silent_after_a_while_and_only_if_its_answers_do_not_always_ta
 
 
 @pytest.mark.parametrize(("others", "silent", "judged"), [(2, 1, 1), (2, 2, 0), (3, 2, 0), (4, 2, 2), (4, 3, 0)])
-def test_if_more_than_half_are_silent_nobody_is(others: int, silent: int, judged: int) -> None:
+def test_no_peer_counts_as_silent_if_more_than_half_are(others: int, silent: int, judged: int) -> None:
     silence = Silence()
     quiet_ms = dict.fromkeys(range(2, 2 + silent), 50.0)
     assert len(silence.judge(quiet_ms, {}, others, 1_000.0)) == judged
     assert len(silence.peers) == judged
 
 
-def test_when_the_others_fall_silent_too_it_was_not_the_first_ones_fault() -> None:
+def test_the_first_silent_peer_is_cleared_when_the_others_fall_silent_too() -> None:
     silence = Silence()
     assert silence.judge({2: 30.0}, {}, 2, 1_000.0) == [2]
     silence.judge({2: 40.0, 3: 30.0}, {}, 2, 1_010.0)
     assert silence.peers == {}
 
 
-def test_who_is_heard_again_stays_aside_as_long_as_the_silence_lasted_within_a_bound() -> None:
+def test_a_peer_that_answers_again_is_avoided_for_as_long_as_its_silence_lasted_up_to_a_limit() -> None:
     silence = Silence()
     silence.judge({2: 60.0}, {}, 4, 1_000.0)
     silence.judge({}, {}, 4, 1_059.0)
@@ -59,7 +59,7 @@ def test_who_is_heard_again_stays_aside_as_long_as_the_silence_lasted_within_a_b
     assert silence.peers == {}
 
 
-def test_who_works_for_a_moment_in_every_hundred_milliseconds_is_not_trusted_with_every_sign_of_incarnation() -> None:
+def test_a_peer_that_works_only_briefly_every_100_ms_is_not_trusted_at_each_sign_of_life() -> None:
     silence = Silence()
     trusted = 0
     for now_ms in range(1_000, 3_000, 10):
@@ -80,7 +80,7 @@ def test_a_connection_that_ends_or_begins_ends_the_silence() -> None:
         assert detector.judge_silence({}, 1_002.0) == []
 
 
-def test_the_status_says_why_and_probes_ask() -> None:
+def test_status_gives_the_reason_for_silence_and_probes_are_sent() -> None:
     detector = FailureDetector()
     for peer in (2, 3):
         detector.on_connected(peer, 0.0)
@@ -157,7 +157,7 @@ def test_without_tokens_reads_in_flight_wait() -> None:
     assert cluster.counter("reads_around_silence") == 0
 
 
-def test_a_read_with_a_hedge_on_its_way_asks_nobody_else() -> None:
+def test_a_read_with_a_hedge_in_flight_asks_no_other_replica() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     node = cluster.nodes[write_replicas[0]]
@@ -175,7 +175,7 @@ def test_a_read_with_a_hedge_on_its_way_asks_nobody_else() -> None:
     assert (cluster.counter("reads_hedged"), cluster.counter("reads_around_silence")) == (1, 0)
 
 
-def test_writes_still_go_to_a_silent_home_and_leave_no_hint() -> None:
+def test_writes_still_go_to_a_silent_replica_and_leave_no_hint() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(b"k")
     assert isinstance(cluster.put(write_replicas[0], b"k", b"v"), PutResult)
@@ -212,7 +212,7 @@ def test_a_pause_of_30_ms_costs_a_few_reads_a_detour_and_is_forgotten_soon() -> 
     assert sorted(reads_asked(cluster)) == [2] * 5 + [3] * 5
 
 
-def test_a_cluster_without_traffic_and_one_that_is_late_as_a_whole_have_nobody_silent() -> None:
+def test_no_peer_counts_as_silent_in_an_idle_or_uniformly_slow_cluster() -> None:
     cluster = SmallCluster(size=5)
     cluster.world.run(10_000)
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
@@ -223,7 +223,7 @@ def test_a_cluster_without_traffic_and_one_that_is_late_as_a_whole_have_nobody_s
     assert all(not node.peers.detector.silent for node in cluster.nodes.values())
 
 
-def test_who_is_heard_is_not_silent_however_late_its_answers_are() -> None:
+def test_a_peer_that_sends_anything_is_not_silent_however_late_its_answers_are() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     cluster.world.run(1_000)
@@ -236,7 +236,7 @@ def test_who_is_heard_is_not_silent_however_late_its_answers_are() -> None:
     assert silent_at(cluster, 1) == [2]
 
 
-def test_a_forwarded_get_goes_on_to_another_replica_and_a_put_waits() -> None:
+def test_a_forwarded_get_moves_to_another_replica_and_a_put_waits() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     outsider = fallbacks[0]
@@ -277,7 +277,7 @@ def test_a_node_that_serves_reads_alone_comes_to_suspect_a_silent_peer_by_its_pr
     assert (detector.silent, detector.suspects) == ({}, {})
 
 
-def test_a_turn_that_came_late_judges_nobody() -> None:
+def test_a_late_loop_turn_marks_no_peer_as_silent() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     cluster.world.run(1_000)
@@ -292,7 +292,7 @@ def test_a_turn_that_came_late_judges_nobody() -> None:
     assert node.peers.detector.silent == {2: True}
 
 
-def test_the_wheel_tells_how_late_a_turn_came_and_what_has_grown_old() -> None:
+def test_the_timer_wheel_reports_how_late_a_turn_was_and_which_requests_are_old() -> None:
     world = World()
     ports = Ports(world)
     turns: list[tuple[float, float, int]] = []

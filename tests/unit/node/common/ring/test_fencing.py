@@ -55,7 +55,7 @@ def said_by(cluster: MembershipCluster, number: int, kind: type[Any]) -> list[An
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("coordinates", [True, False])
 @pytest.mark.parametrize("what", ["get", "put"])
-def test_a_coordinator_that_is_behind_does_what_it_was_asked_without_an_error(what: str, coordinates: bool) -> None:
+def test_a_coordinator_with_an_old_ring_completes_the_request_without_an_error(what: str, coordinates: bool) -> None:
     cluster = behind()
     keys = [key for key in KEYS if (LAGGARD in cluster.preference_list(key)[0]) == coordinates]
     answers: list[Any] = []
@@ -81,7 +81,7 @@ def test_a_coordinator_that_is_behind_does_what_it_was_asked_without_an_error(wh
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("what", ["get", "put"])
-def test_a_forward_to_a_node_that_coordinates_no_more_is_placed_anew(what: str) -> None:
+def test_a_forward_to_a_former_coordinator_is_routed_again(what: str) -> None:
     """The sender has missed a whole plan, and forwards requests to former replicas."""
     cluster = behind(change=MembershipChange("replace", "n5", by="n6"), finished=True)
     answers: list[Any] = []
@@ -102,7 +102,7 @@ def test_a_forward_to_a_node_that_coordinates_no_more_is_placed_anew(what: str) 
     cluster.check_places()
 
 
-def test_a_replica_that_is_behind_takes_the_ring_over_before_it_answers() -> None:
+def test_a_replica_with_an_old_ring_adopts_the_new_one_before_it_answers() -> None:
     cluster = behind()
     key = next(key for key in KEYS if cluster.preference_list(key)[0][:2] == [1, LAGGARD])
     engine = cluster.engines[LAGGARD]
@@ -176,7 +176,7 @@ def write_of(cluster: MembershipCluster, number: int, remaining_ms: int = 1_000)
     return Write(number, remaining_ms, 99, stored_key(cluster, b"k1"), b"x" * 100, 0)
 
 
-def test_what_is_parked_is_bounded_in_number_and_bytes_and_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_parked_requests_are_bounded_in_number_bytes_and_time(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = MembershipCluster(3)
     counters = cluster.nodes[2].ports.counters
     monkeypatch.setattr(current_ring, "PARKED_MESSAGES_MAX", 5)
@@ -191,7 +191,7 @@ def test_what_is_parked_is_bounded_in_number_and_bytes_and_time(monkeypatch: pyt
     assert (counters["requests_parked"], counters["requests_not_parked"]) == (7, 9), "the old ones are gone"
 
 
-def test_what_was_parked_past_its_deadline_is_dropped() -> None:
+def test_requests_parked_past_their_deadline_are_dropped() -> None:
     cluster = behind()
     key = stored_key(cluster, KEYS[0])
     engine = cluster.engines[LAGGARD]

@@ -40,7 +40,7 @@ def stocked(size: int = 3) -> MembershipCluster:
 
 
 def alone(cluster: MembershipCluster) -> None:
-    """The wiped member is back, and nobody can be reached."""
+    """Restart the wiped member while no other member is reachable."""
     cluster.wipe(WIPED)
     cluster.cut_links |= {
         pair for number in cluster.nodes if number != WIPED for pair in ((number, WIPED), (WIPED, number))
@@ -53,7 +53,7 @@ def set_ttl(cluster: MembershipCluster, node: int, ttl: int) -> Admin | Failure:
     return result
 
 
-def test_until_it_is_told_it_serves_nothing() -> None:
+def test_a_wiped_member_serves_nothing_until_it_gets_the_ring() -> None:
     cluster = stocked()
     alone(cluster)
     node = cluster.nodes[WIPED]
@@ -85,7 +85,7 @@ def test_until_it_is_told_it_serves_nothing() -> None:
     assert not told(cluster)
 
 
-def test_it_serves_by_the_newest_ring_once_all_have_told_it() -> None:
+def test_a_wiped_member_serves_by_the_newest_ring_once_all_have_answered() -> None:
     cluster = stocked()
     cluster.wipe(WIPED)
     for ttl in (7, 8):
@@ -105,7 +105,7 @@ def test_it_serves_by_the_newest_ring_once_all_have_told_it() -> None:
     cluster.check_agreement()
 
 
-def test_when_one_stays_out_of_reach_patience_ends_and_it_serves_and_does_not_vote() -> None:
+def test_a_wiped_member_eventually_serves_without_voting_if_one_member_stays_unreachable() -> None:
     cluster = stocked()
     cluster.wipe(WIPED)
     cluster.kill(3)
@@ -130,7 +130,7 @@ def test_when_one_stays_out_of_reach_patience_ends_and_it_serves_and_does_not_vo
     cluster.check_agreement()
 
 
-def test_a_minority_is_not_enough_whatever_the_patience() -> None:
+def test_a_minority_is_not_enough_however_long_the_wait() -> None:
     cluster = stocked(5)
     cluster.wipe(WIPED)
     for number in (3, 4, 5):
@@ -142,7 +142,7 @@ def test_a_minority_is_not_enough_whatever_the_patience() -> None:
     cluster.run_until(lambda: told(cluster), "one more makes a majority")
 
 
-def test_a_restart_makes_nothing_known() -> None:
+def test_a_restart_does_not_end_the_recovery() -> None:
     cluster = stocked()
     alone(cluster)
     for _ in range(2):
@@ -158,7 +158,7 @@ def test_a_restart_makes_nothing_known() -> None:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("where", ["write", "sync"])
-def test_what_it_was_told_is_durable_before_it_serves(where: str) -> None:
+def test_the_received_ring_is_durable_before_the_member_serves(where: str) -> None:
     cluster = stocked()
     cluster.wipe(WIPED)
     cluster.join(WIPED)
@@ -174,7 +174,7 @@ def test_what_it_was_told_is_durable_before_it_serves(where: str) -> None:
     assert not told(cluster) and "EIO" in cluster.nodes[WIPED].read_only_mode.reason
 
 
-def test_it_votes_again_although_answers_take_longer_than_the_time_between_questions() -> None:
+def test_a_member_votes_again_although_answers_are_slower_than_its_requests() -> None:
     cluster = stocked(5)
     assert isinstance(set_ttl(cluster, 1, 7), Admin), "from here on, all remember"
     cluster.delay_ms = dict.fromkeys(cluster.nodes, 2 * ASK_INTERVAL_MS)
@@ -220,4 +220,4 @@ def test_a_voter_that_forgets_its_promise_is_caught() -> None:
 @pytest.mark.sources
 def test_a_wiped_voter_that_votes_is_caught() -> None:
     with caught("a-voter-without-memory-votes"):
-        test_when_one_stays_out_of_reach_patience_ends_and_it_serves_and_does_not_vote()
+        test_a_wiped_member_eventually_serves_without_voting_if_one_member_stays_unreachable()

@@ -228,7 +228,7 @@ def test_a_leader_sees_a_restore_that_it_has_missed(heals):
 
 
 @pytest.mark.parametrize("missed", [0, 1], ids=["the leader", "its successor"])
-def test_a_restore_through_a_node_that_is_no_voter_reaches_every_leader(missed):
+def test_a_restore_through_a_non_voter_reaches_every_leader(missed):
     cluster, backed_up = GroupCluster(4), GroupCluster()
     backed_up.client(1).call("SET", "b:n", 100)
     backed_up.world.run(500)
@@ -536,7 +536,7 @@ def test_the_invariant_holds(scenario):
 
 
 @pytest.mark.sources
-def test_each_scenario_notices_its_bug():
+def test_each_scenario_catches_its_bug():
     with caught("a-voter-follows-a-deposed-leader"):
         a_deposed_leader_decides_nothing()
     with caught("promises-on-registers-are-forgotten-at-a-restart"):

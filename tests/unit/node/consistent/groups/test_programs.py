@@ -40,7 +40,7 @@ def test_a_command_of_a_follower_takes_two_messages(command, reply):
     assert [type(message) for _, _, message in cluster.sent] == [ForwardPut, Accept]
 
 
-def test_transactions_of_all_nodes_on_the_same_keys_never_repeat():
+def test_transactions_of_all_nodes_on_the_same_keys_are_never_retried():
     cluster = busy_cluster()
     script, multi = [("EVAL", MOVE, 1, "b:x", "c:y")], [["MULTI"], *TRANSFER, ["EXEC"]]
     rounds(cluster, 10, *[script] * 3, *[multi] * 3)
@@ -85,7 +85,7 @@ def test_the_scenario_holds(scenario):
 
 
 @pytest.mark.sources
-def test_each_scenario_notices_its_bug():
+def test_each_scenario_catches_its_bug():
     with caught("a-refused-early-reply-is-passed-on"):
         an_early_reply_needs_its_entry()
     with caught("a-declined-program-keeps-its-writes"):

@@ -35,7 +35,9 @@ def test_the_keys_of_a_dead_coordinator_are_usable_at_once(
 
 
 @pytest.mark.parametrize(("step", "values"), STEPS)
-def test_intents_and_marks_go_without_any_request(cluster: TransactionCluster, step: int, values: list[Any]) -> None:
+def test_intents_and_marks_are_removed_without_any_request(
+    cluster: TransactionCluster, step: int, values: list[Any]
+) -> None:
     cluster.interrupt(1, step)
     cluster.world.run(2_100)
     assert not [pending for pending in cluster.pending() if pending.intent]
@@ -160,7 +162,7 @@ def test_a_write_comes_after_the_committed_intent_on_its_key(cluster: Transactio
 
 
 @pytest.mark.sources
-def test_the_scenarios_notice_planted_bugs() -> None:
+def test_the_scenarios_catch_planted_bugs() -> None:
     with caught("a-commit-replaces-earlier-marks"):
         test_a_commit_record_survives_the_next_commit_of_its_primary(TransactionCluster())
     with caught("writes-ignore-intents"):

@@ -85,7 +85,7 @@ def test_only_a_commit_that_pops_leaves_a_receipt(command: str) -> None:
     ],
 )
 @pytest.mark.parametrize("watches", [False, True])
-def test_outdated_copies_do_not_show(commands: list[Any], replies: list[Any], watches: bool) -> None:
+def test_outdated_local_copies_are_never_returned(commands: list[Any], replies: list[Any], watches: bool) -> None:
     cluster = TransactionCluster()
     keys = {"b:x": 10, "c:y": 20, "b:pointer": "c:y"}
     writer = cluster.client(2)

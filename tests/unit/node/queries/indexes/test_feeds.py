@@ -130,7 +130,7 @@ def test_a_member_that_lost_the_end_of_its_list_hides_no_later_change() -> None:
     assert reader.catch_up() == {"later": "set"}
 
 
-def test_a_restart_repeats_nothing_and_now_skips_the_past() -> None:
+def test_a_restart_repeats_nothing_and_the_cursor_now_skips_past_changes() -> None:
     cluster = MembershipCluster()
     fill(cluster)
     turn_on(cluster)
@@ -176,7 +176,7 @@ def test_a_delete_is_listed_after_its_tombstone_is_removed_and_then_nothing_is_l
     cluster.run_until(lambda: len(rows(cluster)) == empty, "the entry is removed", step_ms=500)
 
 
-def test_cursors_that_cannot_be_honoured_are_refused() -> None:
+def test_invalid_or_outdated_cursors_are_refused() -> None:
     cluster = MembershipCluster()
     assert isinstance(Reader(cluster).page(), ReplyError)
     for commands in ([("KV.DROP", "b")], [("KV.FEED", "OFF", "b"), ("KV.FEED", "ON", "b")]):

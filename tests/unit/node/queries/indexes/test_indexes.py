@@ -274,7 +274,7 @@ def test_no_rows_are_left_behind(command: tuple[str, ...]) -> None:
     assert bool(rows(cluster, STATES)) == (command[0] == "KV.DROP")
 
 
-def test_what_is_refused() -> None:
+def test_invalid_index_operations_are_refused() -> None:
     cluster = MembershipCluster(1)
     create(cluster)
     create(cluster)

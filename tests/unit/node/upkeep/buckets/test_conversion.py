@@ -269,7 +269,7 @@ class Writer:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_repeated_changes_under_writes_and_faults(seed: int) -> None:
+def test_repeated_changes_lose_nothing_under_writes_and_faults(seed: int) -> None:
     rng = random.Random(seed)
     size, regions = rng.choice([(3, ("",)), (5, ("",)), (6, ("eu", "us"))])
     cluster = ConversionCluster(size, partitions=8, anti_entropy=rng.random() < 0.5, regions=regions)
@@ -329,7 +329,7 @@ def check_in_every_mode(cluster: ConversionCluster, rng: random.Random, bucket: 
         assert cluster.shown(1, b"quiet") == b"new"
 
 
-def test_a_bucket_is_not_taken_for_empty_while_a_member_is_away() -> None:
+def test_a_bucket_is_not_mistaken_for_empty_while_a_member_is_away() -> None:
     cluster = started()
     alone = cluster.preference_list(b"k")[0][2]
     other = alone % 3 + 1

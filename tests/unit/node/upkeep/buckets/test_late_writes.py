@@ -57,7 +57,7 @@ def add(cluster: MembershipCluster, members: list[str], **more: Any) -> None:
         (7, ("eu", "us"), {"conflicts": "none"}, (2, 4, 6), False),
     ],
 )
-def test_a_change_is_refused_while_the_members_that_are_away_could_acknowledge_a_write(
+def test_a_change_is_refused_while_unreachable_members_could_acknowledge_a_write(
     size: int, regions: tuple[str, ...], settings: dict[str, str], away: tuple[int, ...], is_refused: bool
 ) -> None:
     cluster = MembershipCluster(size, regions=regions or ("",))
@@ -105,7 +105,7 @@ def test_a_write_with_w_1_stays_only_if_it_came_after_the_change(change: str, co
 
 
 @pytest.mark.parametrize(("count", "restores"), [(1, False), (1, True), (200, False)])
-def test_of_a_collection_only_the_later_members_stay(count: int, restores: bool) -> None:
+def test_only_the_later_members_of_a_collection_stay(count: int, restores: bool) -> None:
     cluster = MembershipCluster()
     backed_up, old, late = ([f"{kind}{index}" for index in range(count)] for kind in ("backed up", "old", "late"))
     add(cluster, backed_up)

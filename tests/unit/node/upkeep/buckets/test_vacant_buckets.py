@@ -64,7 +64,7 @@ def test_a_deleted_table_also_frees_its_properties(defaults: dict[str, str]) -> 
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("delay_ms", [0, 2, 4, 6, 8])
-def test_a_write_during_the_freeing_stays(delay_ms: int) -> None:
+def test_a_write_during_the_freeing_survives(delay_ms: int) -> None:
     cluster = cluster_of()
     delete(cluster, b"b")
     until_closed(cluster)

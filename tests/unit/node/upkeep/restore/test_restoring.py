@@ -46,7 +46,7 @@ def restored(old: SmallCluster, records: list[RestoredRecord], size: int = 3) ->
 
 
 @pytest.mark.parametrize("size", [1, 3, 5])
-def test_every_replica_has_the_record_as_it_was(size: int) -> None:
+def test_every_replica_gets_the_record_unchanged(size: int) -> None:
     old = SmallCluster()
     put(old, b"one", 1, context=EMPTY_CONTEXT)
     put(old, b"two", 2, context=EMPTY_CONTEXT)
@@ -58,8 +58,8 @@ def test_every_replica_has_the_record_as_it_was(size: int) -> None:
 
 
 def test_a_context_of_the_old_cluster_replaces_nothing_that_was_written_since() -> None:
-    """A client has the context of a write that came after the backup, and is lost. In the new cluster it must not cover
-    what others write there, which would have the same actor and number if epochs began alike."""
+    """A client holds the context of a write that came after the backup, and is lost. In the new cluster, that context
+    must not cover other writes, which would get the same actor and number if epochs began alike."""
     old = SmallCluster()
     put(old, b"in the backup")
     old.world.run(100)
@@ -124,8 +124,8 @@ def test_clients_cannot_write_during_a_hold(held: bytes) -> None:
     put(cluster, b"after the hold has expired")
 
 
-def test_a_bucket_under_another_name_in_the_same_cluster() -> None:
-    """Its keys have the actors of the others. New writes must not go on with these."""
+def test_a_bucket_can_be_restored_under_another_name_in_the_same_cluster() -> None:
+    """The bucket's keys have the actors of the original. New writes must not continue those actors."""
     cluster = SmallCluster()
     put(cluster, b"old")
     cluster.world.run(100)
@@ -153,7 +153,7 @@ def test_a_bucket_that_keeps_the_last_write_gets_one_value() -> None:
     ] * 3
 
 
-def test_it_takes_w_replicas() -> None:
+def test_a_restore_needs_w_replicas() -> None:
     cluster = SmallCluster()
     cluster.kill(3)
     assert restore(cluster, [(b"b", b"k", RECORD)]) == Admin({"restored": 1})
@@ -162,7 +162,7 @@ def test_it_takes_w_replicas() -> None:
     assert isinstance(answer, Failure) and answer.kind == "unavailable" and "1 of 1 records" in answer.message
 
 
-def test_what_is_refused() -> None:
+def test_invalid_restores_are_refused() -> None:
     cluster = SmallCluster()
     answer = restore(cluster, [(b"b", b"k", b"no record")])
     assert isinstance(answer, Failure) and answer.kind == "caller"

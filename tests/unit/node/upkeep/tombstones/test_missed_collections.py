@@ -1,4 +1,4 @@
-"""Stores that were set back to an older state: what was deleted stays deleted, and nothing else is touched."""
+"""When a store is restored to an older state, deleted values stay deleted, and nothing else is touched."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def caught_up(cluster: SmallCluster) -> bool:
 
 
 def values_everywhere(cluster: SmallCluster, key: bytes) -> list[bytes]:
-    """What every node reads from all replicas, which is the same."""
+    """Return what the nodes read from all replicas, which must be the same at every node."""
     found = [cluster.values(number, key, r=3) for number in cluster.nodes]
     assert all(values == found[0] for values in found)
     return found[0]
@@ -78,7 +78,7 @@ def values_everywhere(cluster: SmallCluster, key: bytes) -> list[bytes]:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("size", [3, 5])
-def test_an_old_disk_brings_nothing_back_and_only_what_was_collected_goes(size: int) -> None:
+def test_an_old_disk_revives_nothing_and_drops_only_collected_keys(size: int) -> None:
     cluster = stocked(size)
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED)
@@ -98,12 +98,12 @@ def test_an_old_disk_brings_nothing_back_and_only_what_was_collected_goes(size: 
 @pytest.mark.sources
 def test_an_old_disk_that_keeps_everything_is_caught() -> None:
     with caught("a-store-that-was-set-back-keeps-all"):
-        test_an_old_disk_brings_nothing_back_and_only_what_was_collected_goes(3)
+        test_an_old_disk_revives_nothing_and_drops_only_collected_keys(3)
 
 
 @pytest.mark.extended
 def test_a_collection_that_did_not_take_place_is_not_missed() -> None:
-    """It was proven before a member was set back, which has to confirm it once more and cannot."""
+    """The collection was confirmed before a member was restored. That member must confirm it again, and cannot."""
     cluster = stocked()
     for key in DELETED:
         read = cluster.get(1, key, r=3)
@@ -120,7 +120,7 @@ def test_a_collection_that_did_not_take_place_is_not_missed() -> None:
     assert not any(node.bootstrap.held_back or node.storage.stamps.missed for node in cluster.nodes.values())
 
 
-def test_only_partitions_in_which_something_was_collected_are_held_back() -> None:
+def test_only_partitions_with_missed_collections_are_held_back() -> None:
     cluster = stocked()
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED[:1])
@@ -156,7 +156,7 @@ def test_while_a_partition_is_held_back_fallbacks_take_its_writes() -> None:
 
 
 @pytest.mark.extended
-def test_a_crash_half_way_begins_anew() -> None:
+def test_the_recovery_restarts_after_a_crash_half_way() -> None:
     cluster = stocked()
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED)
@@ -187,7 +187,7 @@ def test_a_crash_half_way_begins_anew() -> None:
 # --- nobody else can tell ---
 
 
-def test_all_set_back_together_empty_nothing() -> None:
+def test_stores_that_are_all_restored_together_drop_nothing() -> None:
     cluster = stocked()
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED)
@@ -199,7 +199,7 @@ def test_all_set_back_together_empty_nothing() -> None:
 
 
 @pytest.mark.extended
-def test_all_set_back_to_different_days_go_by_the_latest() -> None:
+def test_stores_restored_to_different_days_follow_the_latest() -> None:
     """Deletes that were collected before the latest of the snapshots stay deleted; later ones are undone."""
     cluster = stocked()
     disks = {1: copies(cluster)[1]}
@@ -217,8 +217,8 @@ def test_all_set_back_to_different_days_go_by_the_latest() -> None:
 
 
 @pytest.mark.slow
-def test_all_replicas_of_a_key_set_back_keep_what_they_have() -> None:
-    """A rack is restored from its backups. The others know that something was deleted, and hold none of it."""
+def test_replicas_of_a_key_that_are_all_restored_keep_their_data() -> None:
+    """A rack is restored from its backups. The other nodes know that keys were deleted, and hold none of them."""
     cluster = stocked(6)
     key = DELETED[0]
     write_replicas, _ = cluster.preference_list(key)
@@ -234,8 +234,8 @@ def test_all_replicas_of_a_key_set_back_keep_what_they_have() -> None:
 
 
 @pytest.mark.slow
-def test_replicas_that_were_set_back_to_different_days_go_by_the_latest_of_them() -> None:
-    """None of them is whole, since the other nodes know of later collections."""
+def test_replicas_restored_to_different_days_follow_the_latest() -> None:
+    """None of the replicas is complete, because the other nodes know of later collections."""
     cluster = stocked(6)
     key = DELETED[0]
     (first, *others), _ = cluster.preference_list(key)
@@ -255,13 +255,13 @@ def test_replicas_that_were_set_back_to_different_days_go_by_the_latest_of_them(
 
 
 def more_keys(cluster: SmallCluster, partition: int) -> list[bytes]:
-    """Some that lie in this partition."""
+    """Return more keys in this partition."""
     place, view = cluster.nodes[1].coordinator.place, cluster.bucket_view()
     return [key for key in (b"more%d" % index for index in range(1_000)) if place(view, b"b", key)[0] == partition]
 
 
 @pytest.mark.extended
-def test_what_has_a_single_replica_stays() -> None:
+def test_keys_with_a_single_replica_stay() -> None:
     cluster = SmallCluster(partitions=64, options=OPTIONS, anti_entropy=True)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"n": "1", "r": "1", "w": "1"}, reply))
     for key in KEYS:
@@ -282,8 +282,8 @@ def test_what_has_a_single_replica_stays() -> None:
 
 
 @pytest.mark.slow
-def test_as_long_as_nobody_can_tell_it_waits() -> None:
-    """The only peer that has connected was set back as well, and less far; the third may know better."""
+def test_a_restored_store_waits_while_no_peer_can_confirm_its_state() -> None:
+    """The only connected peer was restored too, to a later state. The third replica may know more."""
     cluster = stocked()
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED)
@@ -306,8 +306,8 @@ def test_as_long_as_nobody_can_tell_it_waits() -> None:
 
 
 @pytest.mark.slow
-def test_a_peer_that_was_set_back_as_well_hears_of_it_before_it_can_spread_anything() -> None:
-    """Two old copies are connected with each other first; then one of them meets somebody who knows."""
+def test_a_peer_that_was_restored_too_learns_of_it_before_it_spreads_anything() -> None:
+    """Two old copies first connect to each other. Then one of them meets an up-to-date node."""
     cluster = stocked()
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED)
@@ -331,7 +331,7 @@ def test_a_peer_that_was_set_back_as_well_hears_of_it_before_it_can_spread_anyth
 @pytest.mark.slow
 @pytest.mark.parametrize("late_ms", [0, 4_500])
 @pytest.mark.parametrize("order", [(1, 2), (2, 1)])
-def test_a_peer_that_holds_an_old_copy_hears_of_it_also_from_one_that_holds_none(
+def test_a_peer_with_an_old_copy_learns_of_the_collection_even_from_one_without_a_copy(
     order: tuple[int, int], late_ms: int
 ) -> None:
     """n1 is set back to a time before the key, and has nothing to ask about. n2 still has the value."""
@@ -364,7 +364,7 @@ def test_a_peer_that_holds_an_old_copy_hears_of_it_also_from_one_that_holds_none
 
 
 @pytest.mark.extended
-def test_a_new_disk_takes_the_stamps_over_and_nothing_waits_for_it_when_it_is_filled() -> None:
+def test_a_new_disk_adopts_the_stamps_and_blocks_nothing_once_it_is_filled() -> None:
     cluster = stocked()
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED[:5])
@@ -402,14 +402,14 @@ def test_an_old_hint_is_not_handed_over() -> None:
     assert values_everywhere(cluster, key) == []
 
 
-def test_what_a_peer_may_say_is_checked() -> None:
+def test_stamps_from_a_peer_are_validated() -> None:
     cluster = SmallCluster(options=OPTIONS)
     with pytest.raises(PeerError, match="named partition 16"):
         cluster.nodes[1].on_message(2, Introduction(1, StoreState(False, {16: (1, 1)})), 0.0)
 
 
-def test_who_misses_something_itself_says_so_instead_of_an_answer() -> None:
-    """A question about a collection that this node has never heard of is how it hears of it."""
+def test_a_peer_that_missed_a_collection_itself_reports_that_instead_of_answering() -> None:
+    """The node learns of a collection that it has missed from a peer's question about it."""
     cluster = stocked()
     place = next(key for space, key in cluster.engines[2].data if space == Space.DATA)
     cluster.sent.clear()

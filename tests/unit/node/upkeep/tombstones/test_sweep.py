@@ -58,7 +58,7 @@ def test_a_damaged_record_is_found_on_the_disk_although_the_cache_has_it_whole()
 
 
 def test_no_bad_object_ends_a_pass() -> None:
-    """Damaged, empty, cut off, whole but no record, of a partition that does not exist."""
+    """The objects are damaged, empty, truncated, intact but not a record, or in a partition that does not exist."""
     cluster = SmallCluster(options=OPTIONS)
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
     read = cluster.get(1, b"k", r=3)
@@ -106,7 +106,7 @@ def test_a_failing_disk_ends_a_pass_and_not_the_node_and_the_next_goes_on() -> N
 
 
 @pytest.mark.sources
-def test_it_goes_in_bounded_steps_with_turns_between_and_as_admitted() -> None:
+def test_the_sweep_runs_in_bounded_steps_within_its_budget() -> None:
     cluster = SmallCluster(size=1, options=OPTIONS)
     for index in range(3 * SWEEP_CHUNK_RECORDS):
         cluster.put(1, b"%04d" % index, b"v")
@@ -132,7 +132,7 @@ def test_it_goes_in_bounded_steps_with_turns_between_and_as_admitted() -> None:
     assert sum(taken) >= 3
 
 
-def test_it_leaves_the_cache_alone() -> None:
+def test_the_sweep_leaves_the_cache_alone() -> None:
     cluster = SmallCluster(options=OPTIONS)
     for index in range(20):
         cluster.put(1, b"k%d" % index, b"v")
@@ -219,8 +219,8 @@ def test_the_only_copy_is_handed_over_before_it_is_forgotten() -> None:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("status", [Status.FENCED, None])
 @pytest.mark.parametrize("refused", [HoldsAsk, Write])
-def test_what_a_replica_does_not_take_is_kept(refused: type[PeerMessage], status: Status | None) -> None:
-    """One replica says nothing to the offer, or that it lacks the record, and then does not take it."""
+def test_a_copy_that_a_replica_does_not_accept_is_kept(refused: type[PeerMessage], status: Status | None) -> None:
+    """One replica ignores the offer, or reports that it lacks the record and then does not accept it."""
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"k", b"v")
     cluster.world.run(100)
@@ -252,7 +252,7 @@ def test_what_a_replica_does_not_take_is_kept(refused: type[PeerMessage], status
     assert cluster.counter("strays_handed_over") == 0
 
 
-def test_the_status_tells_how_far_it_is() -> None:
+def test_status_reports_the_progress_of_the_sweep() -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"k", b"v")
     cluster.world.run(100)
@@ -265,8 +265,8 @@ def test_the_status_tells_how_far_it_is() -> None:
 
 
 @pytest.mark.parametrize("held", [HoldsReply, WriteReply])
-def test_what_was_offered_by_one_ring_is_not_forgotten_by_the_next(held: type[PeerMessage]) -> None:
-    """By the next one this node may keep the record again, and may count as filled with it already."""
+def test_a_copy_offered_under_one_ring_is_not_dropped_under_the_next(held: type[PeerMessage]) -> None:
+    """Under the next ring, this node may own the record again, and may already count as filled with it."""
     cluster = SmallCluster(options=OPTIONS)
     write_replicas, leaver = cluster.preference_list(b"k")[0][:2], cluster.preference_list(b"k")[0][2]
     for home in write_replicas:
@@ -301,8 +301,8 @@ def test_what_was_offered_by_one_ring_is_not_forgotten_by_the_next(held: type[Pe
     assert [body is None for body in cluster.bodies(b"k")] == [number == leaver for number in (1, 2, 3)]
 
 
-def test_a_damaged_record_that_is_kept_no_more_goes() -> None:
-    """No exchange looks at it, so nothing would ever mend it, and every pass would report it."""
+def test_a_damaged_record_of_a_partition_that_the_node_no_longer_owns_is_removed() -> None:
+    """No exchange covers the record, so nothing would ever repair it, and every pass would report it."""
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = cluster.preference_list(b"k")[0]
     cluster.put(1, b"k", b"v")

@@ -1,4 +1,4 @@
-"""Collection on whole nodes: the proof needs everybody, the wait, and what happens to those who missed something."""
+"""Tombstone collection on whole nodes: every replica must confirm, a quiet time follows, and late replicas catch up."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_a_tombstone_is_collected_from_all_replicas_after_grace_and_not_before()
         assert confirmed == known > 0, "it took part in it"
 
 
-def test_between_the_proof_and_the_removal_there_is_quiet() -> None:
+def test_a_quiet_time_separates_the_proof_and_the_removal() -> None:
     cluster = SmallCluster(options=OPTIONS)
     deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
@@ -56,7 +56,7 @@ def test_between_the_proof_and_the_removal_there_is_quiet() -> None:
     assert gone(cluster)
 
 
-def test_the_nodes_sweep_by_themselves() -> None:
+def test_nodes_sweep_automatically() -> None:
     options = NodeOptions(collect_quiet_ms=QUIET_MS, sweep_interval_ms=20_000, anti_entropy_interval_ms=0)
     cluster = SmallCluster(options=options)
     deleted(cluster)
@@ -78,7 +78,7 @@ def test_while_one_replica_is_away_nothing_is_collected_however_long() -> None:
 
 
 @pytest.mark.parametrize("silent", [CollectAsk, CollectReply])
-def test_a_question_or_an_answer_that_is_lost_is_no_proof(silent: type[PeerMessage]) -> None:
+def test_a_lost_request_or_answer_does_not_count_as_proof(silent: type[PeerMessage]) -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
@@ -94,8 +94,8 @@ def test_a_question_or_an_answer_that_is_lost_is_no_proof(silent: type[PeerMessa
     assert None not in cluster.bodies(b"k")
 
 
-def test_a_replica_that_holds_something_else_prevents_it() -> None:
-    """One that has not heard of the delete still holds the value: exactly what the proof is for."""
+def test_a_replica_with_a_different_record_prevents_the_collection() -> None:
+    """A replica that has missed the delete still holds the value, which is why the proof is needed."""
     cluster = SmallCluster(options=OPTIONS)
     first, _, third = cluster.preference_list(b"k")[0]
     cluster.put(first, b"k", b"v")
@@ -204,8 +204,8 @@ def test_a_fenced_replica_proves_nothing() -> None:
     assert None not in cluster.bodies(b"k")
 
 
-def test_a_yes_is_said_only_once_it_is_on_the_disk() -> None:
-    """An unsynced tombstone that a loss of power takes back would leave the deleted value, and the others nothing."""
+def test_a_replica_confirms_only_once_the_tombstone_is_on_its_disk() -> None:
+    """If a power loss undid an unsynced tombstone, the deleted value would remain with no tombstone on any replica."""
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
@@ -223,7 +223,7 @@ def test_a_yes_is_said_only_once_it_is_on_the_disk() -> None:
     assert gone(cluster)
 
 
-def test_who_missed_the_removal_is_told_again_and_twice_does_no_harm() -> None:
+def test_a_replica_that_missed_the_removal_is_told_again_and_repeats_are_harmless() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
@@ -245,7 +245,7 @@ def test_who_missed_the_removal_is_told_again_and_twice_does_no_harm() -> None:
     assert cluster.counter("records_collected") == 3
 
 
-def test_a_replica_that_missed_it_brings_back_a_tombstone_and_no_value() -> None:
+def test_a_replica_that_missed_the_removal_brings_back_a_tombstone_and_no_value() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
@@ -269,7 +269,7 @@ def test_a_replica_that_missed_it_brings_back_a_tombstone_and_no_value() -> None
     assert cluster.counter("collections_missed") == 1
 
 
-def test_a_message_of_another_ring_or_too_late_does_nothing() -> None:
+def test_a_late_message_or_one_of_another_ring_is_ignored() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)

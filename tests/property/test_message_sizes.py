@@ -1,4 +1,4 @@
-"""What a message is said to weigh, against what it takes: a queue that is bounded by too little overflows."""
+"""The estimated size of a message is never below its real size, or a bounded queue would overflow."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ TYPE = "t" * CONTENT_TYPE_BYTES_MAX
 
 @examples(30)
 @given(st.binary(max_size=5_000), st.integers(0, CONTEXT_ENTRIES_MAX), st.integers(0, 100))
-def test_no_message_takes_more_than_it_weighs(value: bytes, entries: int, siblings: int) -> None:
+def test_no_message_is_larger_than_its_estimated_size(value: bytes, entries: int, siblings: int) -> None:
     context = Context({ACTOR_MAX - number: MOST for number in range(entries)}, MOST)
     sibling = Sibling(ACTOR_MAX, MOST, MOST, value, TYPE, MOST, MOST, MOST)
     messages: list[PeerMessage] = [

@@ -29,7 +29,9 @@ from quorate.cli.main import run
         ("put carts alice milk --ttl soon", 2, "1h30m"),
     ],
 )
-def test_a_guess_leads_somewhere(line: str, code: int, shown: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_guessed_command_works_or_names_the_right_one(
+    line: str, code: int, shown: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert run(line.split()) == code
     assert shown in "".join(capsys.readouterr())
 

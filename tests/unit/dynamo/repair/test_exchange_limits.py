@@ -1,4 +1,4 @@
-"""What both sides of an exchange take care of: bounds, pace, order on the disk, and peers that say strange things."""
+"""Both sides of an exchange respect their bounds, their pace and the order on the disk, and refuse invalid messages."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def keys_reply(cluster: SmallCluster, number: int, question: LeafKeys) -> LeafKe
 # --- what a peer asks ---
 
 
-def test_bad_questions_cost_the_peer_its_connection() -> None:
+def test_invalid_requests_close_the_peers_connection() -> None:
     cluster = SmallCluster(size=2)
     bad: list[PeerMessage] = [
         TreeRoots(1, 1_000, 1, 2, [1, 2], b"\0" * 8),
@@ -85,7 +85,7 @@ def test_bad_questions_cost_the_peer_its_connection() -> None:
     assert answers == [TreeSumsReply(2, Status.NOT_REPLICA, []), TreeRootsReply(3, Status.OK, [], [1])]
 
 
-def test_only_what_a_node_replicates_is_compared() -> None:
+def test_only_partitions_that_a_node_replicates_are_compared() -> None:
     cluster = SmallCluster(size=4, partitions=16)
     for number, node in cluster.nodes.items():
         placements = node.view.placements_of(3)
@@ -103,7 +103,7 @@ def test_only_what_a_node_replicates_is_compared() -> None:
         ]
 
 
-def test_an_answer_knows_the_writes_of_its_own_turn() -> None:
+def test_an_answer_includes_the_writes_of_its_own_loop_turn() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     plant(cluster, 1, b"k", record_of(b"v"))
     partition = stored_key(cluster, b"k")[1]
@@ -111,7 +111,7 @@ def test_an_answer_knows_the_writes_of_its_own_turn() -> None:
     assert reply.records == [(stored_key(cluster, b"k"), encode_record(record_of(b"v")))]
 
 
-def test_an_answer_has_keys_of_the_n_asked_about_only() -> None:
+def test_an_answer_has_only_keys_with_the_requested_n() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"one", {"n": "1", "r": "1", "w": "1"}, reply))
     cluster.world.run(3_000)
@@ -126,7 +126,7 @@ def test_an_answer_has_keys_of_the_n_asked_about_only() -> None:
         assert [found for found, _ in reply.records] == [stored_key(cluster, held_key, bucket)]
 
 
-def test_damage_that_a_scan_comes_across_is_reported_and_wanted_from_the_peer() -> None:
+def test_damage_that_a_scan_finds_is_reported_and_requested_from_the_peer() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     plant(cluster, 1, b"k", record_of(b"v"))
     damage(cluster, 1, b"k")
@@ -136,7 +136,7 @@ def test_damage_that_a_scan_comes_across_is_reported_and_wanted_from_the_peer() 
     assert cluster.counter("records_damaged") > 0
 
 
-def test_a_partition_is_gone_through_in_turns() -> None:
+def test_a_partition_is_compared_in_several_turns() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     for key in names(2_000):
         plant(cluster, 1, key, record_of(b"v"))
@@ -159,7 +159,7 @@ def test_a_partition_is_gone_through_in_turns() -> None:
     assert max(steps) == SCAN_CHUNK_RECORDS
 
 
-def test_what_a_peer_gets_is_in_the_senders_log_before_it_leaves() -> None:
+def test_records_are_in_the_senders_log_before_they_are_sent() -> None:
     """Also what was written in the very turn in which it is sent."""
     cluster = SmallCluster(size=2, partitions=2)
     plant(cluster, 1, b"k", record_of(b"listed"))
@@ -187,7 +187,7 @@ def test_what_a_peer_gets_is_in_the_senders_log_before_it_leaves() -> None:
 
 
 @pytest.mark.sources
-def test_questions_above_the_bound_are_refused_at_once_and_the_others_answered() -> None:
+def test_requests_above_the_limit_are_refused_immediately_and_the_others_answered() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     plant(cluster, 1, b"k", record_of(b"v"))
     background = cluster.nodes[1].load.background
@@ -208,7 +208,7 @@ def test_questions_above_the_bound_are_refused_at_once_and_the_others_answered()
 @pytest.mark.sample(1)
 @pytest.mark.sources
 @pytest.mark.parametrize("holder", [1, 2])
-def test_an_exchange_is_paced_by_what_background_work_is_admitted(holder: int) -> None:
+def test_an_exchange_is_paced_by_the_budget_for_background_work(holder: int) -> None:
     cluster = SmallCluster(size=2, partitions=2)
     for key in names(300):
         plant(cluster, holder, key, record_of(b"v"))
@@ -233,7 +233,7 @@ def test_an_exchange_is_paced_by_what_background_work_is_admitted(holder: int) -
     assert under_way.ended[0].sent + under_way.ended[0].received == 300
 
 
-def test_bytes_on_the_way_are_bounded_like_writes() -> None:
+def test_bytes_in_flight_are_bounded_like_writes() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     for key in names(12):
         plant(cluster, 1, key, record_of(b"v" * (EXCHANGE_BYTES_MAX // 3)))
@@ -294,7 +294,7 @@ def test_an_answer_with_an_unknown_status_ends_the_exchange() -> None:
     assert exchange(cluster, 1, 2).ended_because == "the peer answers with the unknown status 99"
 
 
-def test_a_record_of_another_partition_is_not_taken() -> None:
+def test_a_record_of_another_partition_is_refused() -> None:
     """One of the two is of another partition than was compared, whichever that was."""
     both = [storage_key(partition, b"b", key) for partition in (0, 1) for key in (b"x", b"y", b"z")]
     placed = [next(key for key in both if key[1] == partition and is_storage_key(key, 2)) for partition in (0, 1)]
@@ -314,7 +314,7 @@ def test_a_key_that_was_not_listed_is_not_sent() -> None:
     assert 0 < len(listed) < len(places)
 
 
-def test_what_the_peer_had_already_is_not_sent_back_to_it() -> None:
+def test_records_that_the_peer_already_had_are_not_sent_back() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     plant(cluster, 1, b"k", record_of(b"old"))
     plant(cluster, 2, b"k", record_of(b"new", counter=2))
@@ -343,7 +343,7 @@ def test_a_write_that_is_refused_leaves_its_partition_for_later() -> None:
 
 
 def interrupted(interrupt: Callable[[SmallCluster], None]) -> tuple[SmallCluster, str]:
-    """Interrupt an exchange in its middle; why it ended, as it says. It sends nothing after that."""
+    """Interrupt an exchange half way, and return its reported reason for ending. It must send nothing afterwards."""
     cluster = diverged(seed=4, count=200)
     under_way = started(cluster, 1, 2)
     while not sent(cluster, LeafKeysReply):
@@ -366,7 +366,7 @@ def test_a_node_that_is_fenced_sends_no_more() -> None:
     assert reason == "this node is in read-only mode"
 
 
-def test_a_node_whose_ring_has_changed_begins_anew() -> None:
+def test_a_node_restarts_the_exchange_when_its_ring_changes() -> None:
     def change(cluster: SmallCluster) -> None:
         cluster.nodes[1].view.version += 1
 

@@ -1,4 +1,4 @@
-"""Which siblings readers see, for any siblings that stand together: what `representatives` promises."""
+"""`representatives` chooses which of any set of siblings readers see."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def siblings_of(drawn: list[tuple[int, set[int], int, bool]]) -> list[Sibling]:
 
 @examples(30)
 @given(st.lists(events, min_size=1, max_size=6))
-def test_somebody_always_stands_for_himself(drawn: list[tuple[int, set[int], int, bool]]) -> None:
+def test_at_least_one_sibling_is_always_visible(drawn: list[tuple[int, set[int], int, bool]]) -> None:
     siblings = siblings_of(drawn)
     found = representatives(siblings)
     own = [one for one, other in zip(siblings, found, strict=True) if one is other]
@@ -32,7 +32,7 @@ def test_somebody_always_stands_for_himself(drawn: list[tuple[int, set[int], int
 
 @examples(30)
 @given(st.lists(events, min_size=1, max_size=6))
-def test_what_is_left_out_has_been_replaced(drawn: list[tuple[int, set[int], int, bool]]) -> None:
+def test_every_hidden_sibling_has_been_replaced(drawn: list[tuple[int, set[int], int, bool]]) -> None:
     siblings = siblings_of(drawn)
     shown = live_siblings(Record({}, siblings), 0)
     for sibling in siblings:

@@ -42,7 +42,7 @@ def test_an_edit_and_a_change_of_the_lifetime_both_survive_a_partition(propertie
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_lifetimes_after_longer_histories_on_both_sides(conflicts: str) -> None:
+def test_ttls_merge_after_longer_histories_on_both_sides(conflicts: str) -> None:
     expected = {
         ("SET @ a", "APPEND @ b; EXPIRE @ 100", "APPEND @ c"): (b"ac", 100),
         ("HSET @ f 1", "EXPIRE @ 100", "SET @ b KEEPTTL"): (b"b", 100),
@@ -61,7 +61,7 @@ def test_lifetimes_after_longer_histories_on_both_sides(conflicts: str) -> None:
     assert {case: state(cluster, number) for number, case in enumerate(expected)} == expected
 
 
-def test_an_append_after_the_expiry_spares_a_value_that_was_prolonged_elsewhere() -> None:
+def test_an_append_after_the_expiry_keeps_a_value_that_was_extended_elsewhere() -> None:
     cluster = TaggedCluster()
     late = "APPEND @ b; APPEND @ c; EXPIRE @ 100"
     apart(cluster, [("SET @ a EX 2", "PERSIST @", late), ("APPEND @ a; EXPIRE @ 2; APPEND @ a", "GET @", late)], 2_500)
@@ -107,7 +107,7 @@ def test_pops_and_appends_keep_their_coordinator_while_it_seems_slow_to_one_node
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("stop_ms", range(10, 14))
-def test_no_append_is_lost_while_its_coordinator_stops_in_order(stop_ms: int) -> None:
+def test_no_append_is_lost_while_its_coordinator_stops_cleanly(stop_ms: int) -> None:
     cluster = TaggedCluster("conflicts=lww")
     first, others = cluster.first, [node for node in cluster.nodes if node != cluster.first]
 
@@ -179,7 +179,7 @@ def test_a_peer_cannot_forward_a_malformed_edit() -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("change", ["PERSIST @", "TTL @"])
-def test_a_take_after_the_expiry_spares_a_value_that_was_prolonged_elsewhere(conflicts: str, change: str) -> None:
+def test_a_pop_after_the_expiry_keeps_a_value_that_was_extended_elsewhere(conflicts: str, change: str) -> None:
     counter, members = "INCRBY @ 50; EXPIRE @ 2", " ".join(map(str, range(2_000)))
     expected = {
         ("SET @ a EX 2", "GETDEL @", "GET @"): b"a",

@@ -100,7 +100,7 @@ def test_tombstones_are_listed_on_request() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_crossing_leaves_out_exactly_the_old_dead_records(seed: int) -> None:
+def test_skipping_omits_exactly_the_old_deleted_records(seed: int) -> None:
     rng, commits = random.Random(seed), SmallCluster(1).nodes[1].storage.commits
     known = DeadRuns(commits)
     records = {name(number): (rng.getrandbits(64), rng.randint(1, 5)) for number in range(100)}

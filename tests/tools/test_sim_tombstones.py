@@ -1,4 +1,4 @@
-"""What may be collected, judged on small worlds: the graves, and the checks that they complete."""
+"""The simulator's rules for which tombstones may be collected, and the checks that use them, on small examples."""
 
 from __future__ import annotations
 
@@ -45,38 +45,38 @@ class World:
         return [violation.check for violation in self.graves.violations]
 
 
-def test_what_is_dead_and_since_when() -> None:
+def test_dead_siblings_and_their_time_of_death_are_identified() -> None:
     assert dead_since_ms(tombstone(A, 1, 20)) == 20
     assert dead_since_ms(value(A, 1, b"x", expiry_ms=30)) == 30
     assert dead_since_ms(value(A, 1, b"x")) == 0
 
 
-def test_all_replicas_that_hold_the_same_may_remove_it_one_after_the_other() -> None:
+def test_identical_replicas_may_remove_a_tombstone_one_after_the_other() -> None:
     world = World()
     for member in (2, 1, 3, 2):
         assert world.remove(member) == []
     assert world.graves.collected == 4
 
 
-def test_a_replica_that_knows_less_forbids_a_removal() -> None:
+def test_an_outdated_replica_forbids_a_removal() -> None:
     world = World()
     world.known[3] = {A: 1}
     assert world.remove(1) == ["G"]
 
 
-def test_a_replica_that_holds_nothing_and_never_removed_anything_forbids_it_too() -> None:
+def test_an_empty_replica_that_never_removed_anything_forbids_a_removal() -> None:
     world = World()
     world.known[3] = {}
     assert world.remove(1) == ["G"]
 
 
-def test_a_replica_that_lost_its_disk_a_moment_ago_does_not() -> None:
+def test_a_replica_that_just_lost_its_disk_does_not_forbid_a_removal() -> None:
     world = World()
     world.known[3] = None
     assert world.remove(1) == []
 
 
-def test_nothing_goes_that_lives_or_died_too_lately() -> None:
+def test_live_or_recently_deleted_values_may_not_be_removed() -> None:
     assert World(horizon_ms=19).remove(1) == ["G"]
     assert World().remove(1, Record({A: 2}, [value(A, 2, b"x")])) == ["G"]
     assert World().remove(1, Record({A: 2}, [value(A, 2, b"x", expiry_ms=101)])) == ["G"]
@@ -92,7 +92,7 @@ def test_a_dead_sibling_may_leave_a_record_without_any_proof() -> None:
     assert world.remove(1, both, Record(both.clock, both.siblings[:1])) == ["G"], "that one lives"
 
 
-def test_what_was_replaced_by_what_is_collected_must_not_come_back() -> None:
+def test_a_value_replaced_by_a_collected_one_must_not_return() -> None:
     world = World()
     world.remove(1)
     world.graves.stored(1, KEY, DELETED)
@@ -116,7 +116,7 @@ def observed(*records: Record | None, graves: Graves | None = None) -> Observer:
     return observer
 
 
-def test_the_observer_tells_a_collection_from_a_write() -> None:
+def test_the_observer_distinguishes_a_collection_from_a_write() -> None:
     world = World()
     both = Record({A: 2, B: 1}, [tombstone(A, 2, 20), value(B, 1, b"yes, and much longer than what follows")])
     replaced = Record({A: 2, B: 2}, [value(B, 2, b"z")])
@@ -126,7 +126,7 @@ def test_the_observer_tells_a_collection_from_a_write() -> None:
     assert world.graves.collected == 2
 
 
-def test_a_damaged_record_is_no_record_to_the_observer() -> None:
+def test_the_observer_treats_a_damaged_record_as_missing() -> None:
     world = World()
     observer = Observer()
     observer.graves = world.graves
@@ -156,7 +156,7 @@ def checks(violations: list[Violation]) -> list[str]:
     return [violation.check for violation in violations]
 
 
-def test_what_was_collected_is_not_lost() -> None:
+def test_a_collected_value_does_not_count_as_lost() -> None:
     world = World()
     observer = observed(FIRST, DELETED, None, graves=world.graves)
     writes = [put(b"one", {A: 1}), delete(context={A: 1}, acked={A: 2})]
@@ -167,7 +167,7 @@ def test_what_was_collected_is_not_lost() -> None:
     assert checks(check_no_loss(other, whole, observer, False)) == ["D"], "nobody replaced it"
 
 
-def test_a_read_need_not_know_what_was_collected_before_it_ended() -> None:
+def test_a_read_need_not_include_values_collected_before_it_ended() -> None:
     world = World()
     observer = observed(FIRST, DELETED, None, graves=world.graves)
     for ended_us, expected in ((1_500, []), (900, ["R"])):
@@ -187,13 +187,13 @@ class TestAnswers:
         observer = observed(FIRST, DELETED)
         return checks(check_answers(History(list(writes), [read]), {KEY: writes}, observer))
 
-    def test_an_expired_value_is_answered(self) -> None:
+    def test_returning_an_expired_value_is_reported(self) -> None:
         expiring = [value(A, 1, b"one", expiry_ms=50)]
         assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 1}, expiring, wall_ms=49)) == []
         assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 1}, expiring, wall_ms=0)) == [], "some clock jumped meanwhile"
         assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 1}, expiring, wall_ms=50)) == ["Z"]
 
-    def test_a_value_is_answered_beside_the_delete_that_removed_it(self) -> None:
+    def test_returning_a_value_beside_the_delete_that_removed_it_is_reported(self) -> None:
         gone = delete(context={A: 1}, acked={A: 2})
         assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 1}, FIRST.siblings), gone) == [], "it does not know the delete"
         assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 2}, FIRST.siblings), gone) == ["Z"]
@@ -207,17 +207,17 @@ class TestListings:
         grouped = {KEY: writes} if writes else {}
         return checks(check_listings(history, grouped, observed(FIRST, DELETED), 3))
 
-    def test_a_key_that_stands_is_listed(self) -> None:
+    def test_an_existing_key_must_be_listed(self) -> None:
         assert self.judge([b"k"], put(b"one", {A: 1})) == []
         assert self.judge([], put(b"one", {A: 1})) == ["L"]
         assert self.judge([], put(b"one", {A: 1}), begun_us=3) == [], "it was not acknowledged yet"
 
-    def test_a_key_that_was_deleted_is_not(self) -> None:
+    def test_a_deleted_key_must_not_be_listed(self) -> None:
         writes = (put(b"one", {A: 1}), delete(context={A: 1}, acked={A: 2}))
         assert self.judge([], *writes) == []
         assert self.judge([b"k"], *writes) == ["L"]
         assert self.judge([b"k"], *writes, begun_us=12) == [], "it was being deleted"
         assert self.judge([b"k"], writes[0], delete(context={}, acked={A: 2})) == [], "concurrent: the value stays"
 
-    def test_a_key_that_nobody_wrote_is_not(self) -> None:
+    def test_a_key_that_was_never_written_must_not_be_listed(self) -> None:
         assert self.judge([b"other"], put(b"one", {A: 1})) == ["L", "L"]

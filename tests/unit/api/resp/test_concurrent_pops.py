@@ -25,7 +25,7 @@ class Queue:
         assert self.workers[0].call(*add, *parts) == jobs
 
     def take(self, *arguments: str) -> list[object]:
-        """What all workers get, who ask at the same moment."""
+        """Let all workers pop at the same moment, and return what they get."""
         for worker in self.workers:
             worker.send(*arguments)
         return [worker.receive() for worker in self.workers]
@@ -33,7 +33,7 @@ class Queue:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("command", "first"), [("ZPOPMIN", 0), ("ZPOPMAX", 100 - WORKERS)])
-def test_each_worker_gets_a_job_by_one_write_for_all(command: str, first: int) -> None:
+def test_one_write_serves_the_pops_of_all_waiting_workers(command: str, first: int) -> None:
     queue = Queue(100)
     before = queue.cluster.nodes[1].load.requests_made
     got = queue.take(command, "jobs")
@@ -51,7 +51,7 @@ def test_when_there_are_fewer_jobs_than_workers_the_others_get_none() -> None:
     assert queue.server.database.taken == {}
 
 
-def test_members_of_a_set_are_taken_in_the_same_way() -> None:
+def test_members_of_a_set_are_popped_in_the_same_way() -> None:
     queue = Queue(WORKERS + 1, ("SADD", "jobs"))
     got = queue.take("SPOP", "jobs")
     assert len(set(got)) == WORKERS and set(got) < set(queue.names)

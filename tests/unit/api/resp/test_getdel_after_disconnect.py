@@ -13,7 +13,7 @@ from tests.unit.takes import TAKES, faults_of, left_in_doubt
 
 
 def time_out(client: Session) -> None:
-    """As Redis's libraries do. The node sees only the end of the input."""
+    """Time out as Redis's libraries do. The node sees only the end of the input."""
     client.connection.eof_received()
 
 
@@ -27,7 +27,7 @@ def until_ended(cluster: TaggedCluster, client: Session) -> None:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
 @pytest.mark.parametrize("was_deleted", [False, True])
-def test_a_take_that_reaches_its_coordinator_late_takes_nothing(creation, take, wanted, was_deleted) -> None:
+def test_a_getdel_that_reaches_its_coordinator_late_removes_nothing(creation, take, wanted, was_deleted) -> None:
     cluster = TaggedCluster()
     if was_deleted:
         cluster.call(cluster.first, on_key("SET @ old; FLUSHALL; wait 3000; PING"))
@@ -80,7 +80,7 @@ def test_a_client_that_has_only_closed_its_side_gets_the_value_of_a_getdel_in_do
     assert str(reply).startswith("UNKNOWN") and str(reply).endswith("; taken=job")
 
 
-def test_a_getdel_that_has_waited_for_its_register_takes_nothing() -> None:
+def test_a_getdel_that_has_waited_for_its_register_removes_nothing() -> None:
     cluster = TaggedCluster("conflicts=none")
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     let_go = hold_back(cluster, cluster.fallback, ForwardGet)

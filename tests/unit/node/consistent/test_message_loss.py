@@ -19,7 +19,7 @@ from tests.unit.small_cluster import SmallCluster
 from tests.unit.small_machine import Ports, World
 
 
-def test_what_a_loss_of_power_may_take_back_is_shown_to_nobody() -> None:
+def test_a_write_that_a_power_loss_may_undo_is_never_shown() -> None:
     cluster = LossyCluster(3, durability="fsync")
     first, second, third = cluster.preference_list(b"k")[0]
     put(cluster, first, b"1")
@@ -41,7 +41,7 @@ def test_what_a_loss_of_power_may_take_back_is_shown_to_nobody() -> None:
     assert isinstance(seen, Failure) or value(cluster, third) == seen, "what was read does not disappear"
 
 
-def test_an_event_is_remembered_when_the_clock_gets_shorter() -> None:
+def test_a_write_is_remembered_when_the_clock_is_shortened() -> None:
     """A proposer looks for its own event after others have built on it."""
     dot, latest = (make_actor(1, 5), 1), make_actor(3, 1_000)
     clock = {dot[0]: dot[1], **{make_actor(3, 100 + number): 1 for number in range(CLOCK_ENTRIES_MAX)}}
@@ -54,7 +54,7 @@ def test_an_event_is_remembered_when_the_clock_gets_shorter() -> None:
     assert result.context.clock == stored.clock, "the writer can go on with it"
 
 
-def test_a_damaged_note_that_votes_were_forgotten_is_believed() -> None:
+def test_a_damaged_marker_of_forgotten_votes_still_counts() -> None:
     cluster = SmallCluster(3, defaults=BucketProperties(conflicts="none", strict=True), anti_entropy=True)
     cluster.world.run(3_000)
     version = cluster.nodes[3].view.version

@@ -36,7 +36,7 @@ def write_side_by_side(cluster: SmallCluster, node: int, *requests: tuple[Change
 
 
 def test_a_second_round_keeps_what_its_coordinator_had_counted() -> None:
-    """The first round had replaced the coordinator's own sum, which no node takes for anything but replaced then."""
+    """The first round has replaced the coordinator's own sum, which all nodes then consider replaced."""
     cluster = SmallCluster()
     for _ in range(5):
         change(cluster, 1, increment())
@@ -46,7 +46,7 @@ def test_a_second_round_keeps_what_its_coordinator_had_counted() -> None:
     assert_equal_copies(cluster)
 
 
-def test_a_second_round_that_refuses_a_change_keeps_what_was_there() -> None:
+def test_a_second_round_that_refuses_a_change_keeps_the_old_value() -> None:
     cluster = SmallCluster()
     change(cluster, 1, Change(ADD, SORTED_SET + b"m", score_of(3.0)))
     behind(cluster, 1, Change(ADD, SORTED_SET + b"m", score_of(10.0)))
@@ -67,7 +67,7 @@ def test_a_second_round_keeps_the_expiry_of_a_set_that_the_first_had_emptied() -
     assert_equal_copies(cluster)
 
 
-def test_a_write_that_is_refused_leaves_what_it_had_cleared() -> None:
+def test_a_refused_write_restores_what_it_had_cleared() -> None:
     cluster = SmallCluster(options=NodeOptions(page_fanout=0))
     change(cluster, 1, *[add(b"%d" % number) for number in range(10)])
     too_large = (Change(CLEAR, SET), *[add(b"%060000d" % number) for number in range(200)])
@@ -94,7 +94,7 @@ def test_a_busy_counter_stays_small() -> None:
 
 
 def test_a_sum_that_peers_could_not_read_is_refused() -> None:
-    """Two nodes cancel each other out, so that the total stays small and each node's part does not."""
+    """Two nodes' increments cancel out, so the total stays small while each node's part grows."""
     cluster = SmallCluster()
     large = 2**63 - 1
     assert change(cluster, 1, increment(large)) == [large]
@@ -105,7 +105,7 @@ def test_a_sum_that_peers_could_not_read_is_refused() -> None:
 
 
 @pytest.mark.parametrize("gap_ms", range(4))
-def test_an_increment_that_arrives_before_the_value_it_was_added_to(gap_ms: int) -> None:
+def test_an_increment_counts_if_it_arrives_before_the_value_that_it_was_added_to(gap_ms: int) -> None:
     """As after a change of the ring, when writes are sent again. The second round of SET lost its value."""
     cluster = SmallCluster()
     results: list[Any] = []
@@ -120,7 +120,7 @@ def test_an_increment_that_arrives_before_the_value_it_was_added_to(gap_ms: int)
 
 
 @pytest.mark.parametrize("gap_ms", range(4))
-def test_a_value_that_is_written_again_while_it_is_incremented(gap_ms: int) -> None:
+def test_an_increment_counts_if_the_value_is_rewritten_at_the_same_time(gap_ms: int) -> None:
     """Node 1 has missed a later value, by a clock that is ahead, so that SET goes on as a later event."""
     cluster = SmallCluster()
     cluster.ports[2].skew_ms = 1_000

@@ -1,4 +1,4 @@
-"""Commands that take data hand it to one client, in partitions and across regions."""
+"""Pops and GETDEL hand their data to one client, in partitions and across regions."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ TAKES = [
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww r=1 w=1"])
-def test_only_the_side_with_a_majority_takes(properties: str) -> None:
+def test_only_the_side_with_a_majority_can_pop(properties: str) -> None:
     cluster = TaggedCluster(properties)
     for creation, take, value in TAKES:
         cluster.call(cluster.first, on_key(f"DEL @ @to; {creation}"))
@@ -39,7 +39,7 @@ def test_only_the_side_with_a_majority_takes(properties: str) -> None:
         assert cluster.call(cluster.first, on_key(take)) != value
 
 
-def test_a_refused_take_gives_advice_and_holds_up_no_other_write() -> None:
+def test_a_refused_pop_gives_advice_and_blocks_no_other_write() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("INCRBY @ 5"))
     cluster.part(cluster.first, cluster.fallback)
@@ -75,7 +75,7 @@ def test_regions_hand_out_a_value_once(creation: str, take: str, value: Any) -> 
 
 
 @pytest.mark.slow
-def test_a_client_in_another_region_takes_its_own_write_and_sees_it_gone() -> None:
+def test_a_client_in_another_region_pops_its_own_write_and_sees_it_gone() -> None:
     cluster = Regions("conflicts=lww")
     for creation, take, value in TAKES:
         assert cluster.call(3, on_key(f"DEL @to; {creation}; {take}")) == value
@@ -85,7 +85,7 @@ def test_a_client_in_another_region_takes_its_own_write_and_sees_it_gone() -> No
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("creation", "take", "value"), TAKES[:4:3])
-def test_a_region_that_was_cut_off_neither_takes_nor_repeats(creation: str, take: str, value: Any) -> None:
+def test_a_region_that_was_cut_off_neither_pops_nor_repeats_a_value(creation: str, take: str, value: Any) -> None:
     cluster = Regions()
     cluster.call(1, on_key(f"{creation}; SET @n 5; wait 500; PING"))
     cluster.part(*US)
@@ -98,7 +98,7 @@ def test_a_region_that_was_cut_off_neither_takes_nor_repeats(creation: str, take
 
 
 @pytest.mark.extended
-def test_the_first_region_takes_without_the_others() -> None:
+def test_the_first_region_pops_without_the_others() -> None:
     cluster = Regions()
     cluster.part(*EU)
     for creation, take, value in [one for one in TAKES if "@to" not in one[1]]:  # Moves need every region.
@@ -106,7 +106,7 @@ def test_the_first_region_takes_without_the_others() -> None:
 
 
 @pytest.mark.extended
-def test_a_take_that_the_first_region_has_not_stored_waits_for_it() -> None:
+def test_a_pop_that_the_first_region_has_not_stored_waits_for_it() -> None:
     cluster = Regions()
     cluster.call(2, on_key("SET @ a; wait 500; PING"))
     cluster.world.at(190, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])
@@ -136,7 +136,7 @@ def test_busy_workers_in_all_regions_get_each_job_once_and_hold_up_no_producer()
     assert len(set(found)) == len(found) and all(jobs.values())
 
 
-def test_one_region_asks_for_one_lease() -> None:
+def test_a_region_requests_only_one_lease() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("SET @ a; wait 10; PING"))
     cluster.sent.clear()
@@ -145,7 +145,7 @@ def test_one_region_asks_for_one_lease() -> None:
 
 
 @pytest.mark.slow
-def test_takes_stay_exclusive_while_another_region_becomes_the_first() -> None:
+def test_pops_stay_exclusive_while_another_region_becomes_the_first() -> None:
     cluster = Regions()
     cluster.call(1, on_key("SADD @ " + " ".join(map(str, range(40))) + "; wait 500; PING"))
     sent = [(300 * step, 1 + step % 9, on_key("SPOP @")) for step in range(30)]
@@ -171,7 +171,7 @@ class LaggingRegions(Regions):
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("before", "after"), [("", "leave eu"), ("regions=eu,us", "regions=us,ap")])
 @pytest.mark.parametrize("origin_node", [EU[0], AP[0]])
-def test_the_next_first_region_learns_of_all_takes_before_it_takes_over(
+def test_the_next_first_region_learns_of_all_pops_before_it_takes_over(
     before: str, after: str, origin_node: int
 ) -> None:
     cluster = LaggingRegions(*before.split())
@@ -206,7 +206,7 @@ def test_the_first_region_leaves_only_if_it_can_hand_over_or_has_stopped() -> No
 @pytest.mark.slow
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("take", ["RENAME @ @to", "GETDEL @"])
-def test_a_taken_put_does_not_return_beside_increments(conflicts: str, take: str) -> None:
+def test_a_popped_put_does_not_return_beside_increments(conflicts: str, take: str) -> None:
     """The increment comes between the steps of the move, or in the same write as GETDEL."""
     cluster = TaggedCluster(f"conflicts={conflicts}", "strict=true")
     outcomes = set()
@@ -235,7 +235,7 @@ def test_a_taken_put_does_not_return_beside_increments(conflicts: str, take: str
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("missed", ["INCRBY @ 5", "SET @ old"])
 @pytest.mark.parametrize("take", ["GETDEL @", "GETSET @ 7", "RENAME @ @to", "GETDEL @; SET @ 7", "GETSET @ 7; INCR @"])
-def test_the_second_round_of_a_put_does_not_bring_back_a_taken_value(conflicts: str, missed: str, take: str) -> None:
+def test_the_second_round_of_a_put_does_not_bring_back_a_popped_value(conflicts: str, missed: str, take: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}", "strict=true")
     first, _, then = take.partition("; ")
     outcomes = set()
@@ -298,7 +298,7 @@ def test_a_moved_put_does_not_return_if_a_third_write_has_replaced_it(
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("size", [3, 600, 1_500])
-def test_a_collection_of_any_size_replaces_a_key_that_names_a_taken_put(conflicts: str, size: int) -> None:
+def test_a_collection_of_any_size_replaces_a_key_that_lists_a_popped_put(conflicts: str, size: int) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     members = " ".join(f"m{number}" for number in range(size))
     cluster.call(cluster.first, on_key(f"SADD @set {members}; SET @ v; GETDEL @"))

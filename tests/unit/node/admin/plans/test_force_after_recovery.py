@@ -54,7 +54,7 @@ def force(cluster: MembershipCluster, lost: tuple[int, ...]) -> None:
 @pytest.mark.parametrize(("size", "lost"), [(5, (4, 5)), (7, (4, 5, 6, 7))])
 @pytest.mark.parametrize("decisions", [0, 1, 2])
 def test_a_cluster_that_was_never_wiped_survives_a_force(size: int, lost: tuple[int, ...], decisions: int) -> None:
-    """Its members were founded without a memory, which is the same as wiped."""
+    """Founders begin without stored votes, just like wiped members."""
     cluster = MembershipCluster(size)
     for ttl in range(1, 1 + decisions):
         change(cluster, ttl)
@@ -81,7 +81,7 @@ def test_survivors_that_were_wiped_once_survive_a_force(decisions_after: int) ->
 
 
 @pytest.mark.extended
-def test_several_forces_one_after_the_other() -> None:
+def test_several_forces_in_a_row_succeed() -> None:
     cluster = MembershipCluster(9)
     change(cluster, 1)
     force(cluster, (8, 9))
@@ -92,7 +92,7 @@ def test_several_forces_one_after_the_other() -> None:
     assert cluster.ring_now().version > 3 * FORCED_VERSIONS
 
 
-def test_two_forces_of_which_the_others_hear_at_once() -> None:
+def test_members_can_learn_of_two_forces_together() -> None:
     cluster = MembershipCluster(5)
     change(cluster, 1)
     for number in (4, 5):
@@ -117,7 +117,7 @@ def written_by_an_earlier_release(cluster: MembershipCluster, number: int) -> No
 
 
 @pytest.mark.slow
-def test_a_force_that_is_stuck_is_mended_by_another_one() -> None:
+def test_a_stuck_force_is_fixed_by_another_one() -> None:
     cluster = MembershipCluster(5)
     change(cluster, 1)
     for number in (2, 3):

@@ -19,7 +19,7 @@ from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.tree_twin import digests_in
 
 
-def test_gossip_brings_a_ring_that_nobody_announced() -> None:
+def test_gossip_spreads_a_ring_that_no_node_announced() -> None:
     cluster = MembershipCluster(5)
     transmit = cluster.transmit
     asked: list[int] = []
@@ -42,7 +42,7 @@ def test_gossip_brings_a_ring_that_nobody_announced() -> None:
     assert asked == [5]
 
 
-def test_whoever_connects_is_told_at_once() -> None:
+def test_a_connecting_member_gets_the_new_ring_immediately() -> None:
     cluster = MembershipCluster(3)
     cluster.kill(3)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"ttl": "7"}, reply))
@@ -51,7 +51,7 @@ def test_whoever_connects_is_told_at_once() -> None:
     assert cluster.nodes[3].ring().version == 2
 
 
-def test_the_one_that_leaves_is_told_by_whoever_decided_it() -> None:
+def test_the_leaving_member_is_informed_by_the_node_that_decided_it() -> None:
     cluster = MembershipCluster(4)
     cluster.begin(1, MembershipChange("leave", "n4"))
     cluster.until_stage(None)
@@ -60,7 +60,7 @@ def test_the_one_that_leaves_is_told_by_whoever_decided_it() -> None:
 
 
 @pytest.mark.extended
-def test_sweeps_take_nothing_away_while_a_plan_is_under_way() -> None:
+def test_sweeps_remove_nothing_during_a_plan() -> None:
     """Rule D of `plans.advance`: an old replica may be read until the plan has ended."""
     cluster = MembershipCluster(3)
     cluster.stock()
@@ -84,7 +84,7 @@ def test_sweeps_take_nothing_away_while_a_plan_is_under_way() -> None:
 
 
 @pytest.mark.extended
-def test_what_is_left_over_from_one_plan_stays_during_the_next() -> None:
+def test_leftover_copies_of_one_plan_stay_during_the_next() -> None:
     """A node that confirms holding the records might be about to give them up in the new plan."""
     cluster = MembershipCluster(3)
     cluster.stock()
@@ -116,7 +116,7 @@ def test_what_is_left_over_from_one_plan_stays_during_the_next() -> None:
     assert any(len(cluster.held(number)) < len(before[number]) for number in (1, 2, 3)), "afterwards it goes"
 
 
-def test_a_peer_that_asks_is_answered_by_what_is_held_and_whole() -> None:
+def test_a_peer_is_answered_only_from_complete_copies() -> None:
     cluster = MembershipCluster(4)
     cluster.stock()
     node, engine = cluster.nodes[2], cluster.engines[2]

@@ -41,7 +41,7 @@ def decided(size: int) -> MembershipCluster:
     return cluster
 
 
-def test_a_change_whose_first_sync_comes_after_its_time_is_answered_all_the_same() -> None:
+def test_a_change_whose_first_sync_is_late_is_still_answered() -> None:
     cluster = MembershipCluster(3)
     cluster.muted |= {2, 3}
     engine = cluster.engines[1]
@@ -60,7 +60,7 @@ def test_a_change_whose_first_sync_comes_after_its_time_is_answered_all_the_same
 
 
 @pytest.mark.parametrize("late_ms", [5, 60])
-def test_a_buckets_change_is_answered_when_all_in_reach_know_it(late_ms: int) -> None:
+def test_a_bucket_change_is_answered_when_all_reachable_members_have_it(late_ms: int) -> None:
     cluster = MembershipCluster(3)
     transmit = cluster.transmit
 
@@ -79,7 +79,7 @@ def test_a_buckets_change_is_answered_when_all_in_reach_know_it(late_ms: int) ->
     assert known == [[2, 2, 2]]
 
 
-def test_a_buckets_change_waits_for_nobody_for_long() -> None:
+def test_a_bucket_change_waits_only_briefly_for_any_member() -> None:
     cluster = MembershipCluster(3)
     transmit = cluster.transmit
 
@@ -104,7 +104,7 @@ def test_the_last_stage_waits_a_minute_for_a_leaver_that_is_away() -> None:
     assert [member.number for member in cluster.ring_now().members] == [1, 2, 3]
 
 
-def test_the_last_stage_goes_on_when_the_leaver_is_back() -> None:
+def test_the_last_stage_continues_when_the_leaving_member_is_back() -> None:
     cluster = MembershipCluster(4)
     cluster.begin(1, LEAVE)
     cluster.until_stage(Stage.READ_NEW)
@@ -136,7 +136,7 @@ def test_a_ring_is_asked_for_again_at_once_when_a_newer_one_is_wanted() -> None:
     assert asked(0)
 
 
-def test_a_member_whose_memory_a_forced_ring_outran_recalls_anew() -> None:
+def test_a_member_that_a_forced_ring_has_overtaken_recovers_again() -> None:
     cluster = decided(5)
     cluster.world.run(4 * ASK_INTERVAL_MS)
     assert memory(cluster, 2) == Memory.RECOVERED
@@ -150,7 +150,7 @@ def test_a_member_whose_memory_a_forced_ring_outran_recalls_anew() -> None:
     assert memory(cluster, 2) == Memory.RECOVERED
 
 
-def test_who_abstains_votes_when_all_are_quiet_at_one_time_and_not_by_turns() -> None:
+def test_an_abstaining_member_votes_only_when_all_are_idle_at_the_same_time() -> None:
     """A voter's earlier answer does not count if another voter was counting votes at that time."""
     cluster = decided(3)
     transmit = cluster.transmit
@@ -175,7 +175,7 @@ def test_who_abstains_votes_when_all_are_quiet_at_one_time_and_not_by_turns() ->
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("heard", [True, False])
-def test_a_leaver_ends_when_its_successors_have_what_it_holds_or_nobody_takes_it_for_long(heard: bool) -> None:
+def test_a_leaving_member_exits_when_its_data_is_handed_over_or_long_refused(heard: bool) -> None:
     cluster = MembershipCluster(4)
     cluster.stock()
     transmit = cluster.transmit

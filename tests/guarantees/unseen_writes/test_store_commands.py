@@ -82,7 +82,7 @@ def filled(creation: str, count: int) -> str:
     ("conflicts", "more"),
     [("siblings", 0), ("lww", 0), ("siblings", 300)],
 )
-def test_a_store_keeps_the_writes_that_race_with_it(conflicts: str, more: int) -> None:
+def test_a_store_command_keeps_the_writes_that_race_with_it(conflicts: str, more: int) -> None:
     cluster, number, wrong = TaggedCluster(f"conflicts={conflicts}"), 0, []
     for creation, store, write, right in MERGING + ORDERED:
         for delay_ms in (4, 6) if more else range(1, 9):
@@ -110,7 +110,9 @@ def test_a_store_keeps_the_writes_that_race_with_it(conflicts: str, more: int) -
         (HALVE, "ZUNIONSTORE @ 1 @ WEIGHTS 3", {(3, 3, "k=30 m=18 n=6"), (3, 2, "k=30 m=16 n=2")}),
     ],
 )
-def test_stores_of_one_key_run_one_after_the_other(conflicts: str, one: str, other: str, right: set[Any]) -> None:
+def test_store_commands_on_one_key_run_one_after_the_other(
+    conflicts: str, one: str, other: str, right: set[Any]
+) -> None:
     cluster, found = TaggedCluster(f"conflicts={conflicts}"), set()
     for number in range(16):
         cluster.call(cluster.first, on_numbered_key(number, SCORES))
@@ -162,7 +164,7 @@ class Stalled:
         ("ZUNIONSTORE @ 2 @ @d", "ZRANGESTORE @ @ 0 0", (1, 2, "m=11 n=2")),
     ],
 )
-def test_a_store_that_has_lost_its_claim_begins_again(conflicts: str, slow: str, other: str, right: object) -> None:
+def test_a_store_command_that_has_lost_its_lock_restarts(conflicts: str, slow: str, other: str, right: object) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     store = Stalled(cluster, slow)
@@ -170,7 +172,7 @@ def test_a_store_that_has_lost_its_claim_begins_again(conflicts: str, slow: str,
     assert (reply, store.finish(), held(cluster, cluster.first, 0)) == right
 
 
-def test_a_late_replacement_waits_for_the_store_that_has_its_claim() -> None:
+def test_a_late_replacement_waits_for_the_store_command_that_holds_the_lock() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     replacement = Stalled(cluster, "ZUNIONSTORE @ 2 @ @")
@@ -179,7 +181,7 @@ def test_a_late_replacement_waits_for_the_store_that_has_its_claim() -> None:
     assert (replacement.finish(), removal.reply(), held(cluster, cluster.first, 0)) == (1, 1, "k=40")
 
 
-def test_a_store_keeps_its_claim_during_its_write() -> None:
+def test_a_store_command_keeps_its_lock_during_its_write() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     store = Stalled(cluster, "ZDIFFSTORE @ 2 @ @d")
@@ -189,7 +191,7 @@ def test_a_store_keeps_its_claim_during_its_write() -> None:
     assert (store.reply(), other, held(cluster, cluster.first, 0)) == (1, 1, "k=10")
 
 
-def test_a_slow_store_outlasts_other_writes() -> None:
+def test_a_slow_store_command_outlasts_other_writes() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     store = Stalled(cluster, "ZDIFFSTORE @ 2 @ @d")
@@ -197,7 +199,7 @@ def test_a_slow_store_outlasts_other_writes() -> None:
     assert (store.finish(), held(cluster, cluster.first, 0)) == (1, "k=21")
 
 
-def test_a_store_that_another_coordinator_has_overtaken_is_not_acknowledged() -> None:
+def test_a_store_command_that_another_coordinator_has_overtaken_is_not_acknowledged() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     store = Stalled(cluster, "ZDIFFSTORE @ 2 @ @d")
@@ -209,7 +211,7 @@ def test_a_store_that_another_coordinator_has_overtaken_is_not_acknowledged() ->
 
 
 @pytest.mark.slow
-def test_many_stores_of_one_key_all_get_their_turn() -> None:
+def test_many_store_commands_on_one_key_all_finish() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     servers = [RespServer(node, cluster.ports[number], cluster.ports[number]) for number, node in cluster.nodes.items()]
@@ -224,7 +226,7 @@ def test_many_stores_of_one_key_all_get_their_turn() -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize("ttl_s", [0, 300])
 @pytest.mark.parametrize("creation", ["ZADD @d 0 m", "ZADD @d 0 m; ZADD @ 1 m; EXPIRE @ 100"])
-def test_a_store_that_leaves_nothing_spares_the_lifetime_of_the_next_value(ttl_s: int, creation: str) -> None:
+def test_a_store_command_with_an_empty_result_keeps_the_ttl_of_the_next_value(ttl_s: int, creation: str) -> None:
     cluster, found = TaggedCluster(f"ttl={ttl_s}"), set()
     for number in range(16):
         cluster.call(cluster.first, on_numbered_key(number, creation))
@@ -238,7 +240,7 @@ def test_a_store_that_leaves_nothing_spares_the_lifetime_of_the_next_value(ttl_s
 
 
 @pytest.mark.parametrize("ttl_s", [0, 300])
-def test_a_store_that_finds_no_key_spares_the_lifetime_of_a_new_string(ttl_s: int) -> None:
+def test_a_store_command_that_finds_no_key_keeps_the_ttl_of_a_new_string(ttl_s: int) -> None:
     cluster = TaggedCluster(f"ttl={ttl_s}")
     for number in range(16):
         store, put = on_numbered_key(number, "SUNIONSTORE @ @ @d"), on_numbered_key(number, "SET @ a EX 700")
@@ -248,7 +250,7 @@ def test_a_store_that_finds_no_key_spares_the_lifetime_of_a_new_string(ttl_s: in
 
 @pytest.mark.slow
 @pytest.mark.parametrize("more", [0, 300])
-def test_a_store_keeps_the_writes_of_the_other_side_of_a_partition(more: int) -> None:
+def test_a_store_command_keeps_the_writes_of_the_other_side_of_a_partition(more: int) -> None:
     cluster = TaggedCluster()
     apart(cluster, [(filled(creation, more), write, store) for creation, store, write, _ in MERGING])
     found = [(held(cluster, cluster.first, number), case) for number, case in enumerate(MERGING)]
@@ -256,7 +258,7 @@ def test_a_store_keeps_the_writes_of_the_other_side_of_a_partition(more: int) ->
 
 
 @pytest.mark.extended
-def test_a_store_keeps_the_writes_of_another_region() -> None:
+def test_a_store_command_keeps_the_writes_of_another_region() -> None:
     cluster: Any = NearRegions()
     for number, (creation, store, write, right) in enumerate(MERGING):
         cluster.call(1, on_numbered_key(number, creation + "; wait 200"))
@@ -267,7 +269,7 @@ def test_a_store_keeps_the_writes_of_another_region() -> None:
 
 
 @pytest.mark.extended
-def test_a_store_needs_no_other_region() -> None:
+def test_a_store_command_needs_no_other_region() -> None:
     cluster: Any = NearRegions()
     for number, (creation, _, _, _) in enumerate(MERGING):
         cluster.call(1, on_numbered_key(number, creation))
@@ -298,7 +300,7 @@ STORES = [
 @pytest.mark.slow
 @pytest.mark.parametrize("ttl_s", [0, 300])
 @pytest.mark.parametrize("lifetime", ["", "; EXPIRE @ 100", "; PERSIST @"])
-def test_the_result_is_that_of_a_store_into_another_key(ttl_s: int, lifetime: str) -> None:
+def test_storing_into_a_source_gives_the_same_result_as_storing_into_another_key(ttl_s: int, lifetime: str) -> None:
     cluster = TaggedCluster(f"ttl={ttl_s}")
     for number, (creation, _) in enumerate(STORES):
         cluster.call(cluster.first, on_numbered_key(number, creation + lifetime))
@@ -340,7 +342,7 @@ def test_a_merge_of_hyperloglogs_does_not_undo_a_delete() -> None:
 @pytest.mark.extended
 @pytest.mark.sources
 @pytest.mark.parametrize(("store", "kept"), [("ZUNIONSTORE @ 2 @ @d", "k=20 m=111 n=2"), ("ZDIFFSTORE @ 2 @ @", "")])
-def test_a_store_that_is_too_large_for_one_edit_begins_again(
+def test_a_store_command_that_is_too_large_for_one_edit_restarts(
     store: str, kept: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(in_place, "ELEMENTS_MAX", 1)
@@ -356,7 +358,7 @@ def test_a_store_that_is_too_large_for_one_edit_begins_again(
 
 
 @pytest.mark.extended
-def test_a_store_that_begins_again_does_not_lengthen_the_clock() -> None:
+def test_a_restarted_store_command_does_not_lengthen_the_clock() -> None:
     cluster = TaggedCluster()
     store = on_numbered_key(0, "ZUNIONSTORE @ 1 @")  # It changes the type, so it replaces the key.
     for delay_ms in range(1, 9):
@@ -422,7 +424,7 @@ def test_a_node_refuses_a_malformed_change_of_a_score() -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize("more", [0, 300])
 @pytest.mark.parametrize("store", ["ZUNIONSTORE @ 2 @ @d", "ZRANGESTORE @ @ -2 -1", HALVE])
-def test_a_store_gives_the_key_the_buckets_ttl_again(store: str, more: int) -> None:
+def test_a_store_command_gives_the_key_the_buckets_ttl_again(store: str, more: int) -> None:
     cluster = TaggedCluster("ttl=300")
     apart(cluster, [(filled(SCORES, more) + "; EXPIRE @ 20", store, "ZINCRBY @ 100 k")])
     cluster.world.run(20_000)

@@ -17,7 +17,7 @@ class Repeating(SmallCluster):
             self.world.at(1, lambda: SmallCluster.transmit(self, sender, target, message))
 
 
-def test_an_answer_that_comes_twice_makes_no_distant_member_seem_near() -> None:
+def test_a_duplicate_answer_does_not_make_a_distant_member_seem_near() -> None:
     cluster = Repeating(3)
     cluster.muted = {3}
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)

@@ -1,4 +1,4 @@
-"""Members are wiped, ask, decide, and operators force, in thousands of random orders: whom may a forced ring find?
+"""Members are wiped, vote and are forced in thousands of random orders, and none votes on a ring that it has forgotten.
 
 The judge keeps what a member forgets: every ring that it adopted in a former incarnation, where it may have voted. A
 member that comes to a forced ring with a vote, and was there in a former incarnation, could give a second one.
@@ -33,7 +33,7 @@ Monkey = pytest.MonkeyPatch
 
 
 class World:
-    """The members of one cluster; all that a member says is durable at once."""
+    """The members of one cluster. Everything that a member sends is durable immediately."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -76,12 +76,12 @@ class World:
         self.chains[number] = RingChain(number, LedgerState(self.genesis, Memory.LOST))
 
     def die(self) -> None:
-        """For good."""
+        """Kill a member for good."""
         if len(self.chains) > 2:
             del self.chains[self.pick()]
 
     def ask(self) -> None:
-        """One member asks some that are within its reach, and goes by what it has heard up to now."""
+        """One member asks some reachable members, and acts on the answers so far."""
         number = self.pick()
         chain = self.chains[number]
         if not chain.is_recovering:
@@ -174,7 +174,7 @@ def explore(runs: int = RUNS) -> tuple[dict[Memory, int], int]:
 
 
 @pytest.mark.extended
-def test_nobody_votes_upon_a_forced_ring_that_it_has_forgotten() -> None:
+def test_no_member_votes_on_a_forced_ring_that_it_has_forgotten() -> None:
     kept, told = explore()
     assert kept[Memory.WHOLE] and kept[Memory.LOST] and kept[Memory.RECOVERED] and told
     assert not kept[Memory.ABSTAINING] and not kept[Memory.FOUNDING]
@@ -207,7 +207,7 @@ def who_is_lost_need_not_have_heard_of_all(monkeypatch: Monkey) -> None:
         who_is_lost_need_not_have_heard_of_all,
     ],
 )
-def test_what_a_memory_is_judged_by_is_needed(monkeypatch: Monkey, plant: Callable[[Monkey], None]) -> None:
+def test_each_check_of_a_voters_memory_is_needed(monkeypatch: Monkey, plant: Callable[[Monkey], None]) -> None:
     plant(monkeypatch)
     with pytest.raises(AssertionError, match="voted upon this forced ring"):
         explore()

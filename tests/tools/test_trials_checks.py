@@ -1,4 +1,6 @@
-"""What a trial does beyond the simulator's checkers: dots for answered values, and stores against side files."""
+"""The checks that trials add to the simulator's: finding the dots of returned values, and comparing stores with side
+files.
+"""
 
 from __future__ import annotations
 
@@ -76,12 +78,12 @@ def test_an_answer_is_wrong_only_if_it_is_wrong_with_each_candidate() -> None:
         assert history.reads[0].siblings == [left]
 
 
-def test_a_value_that_nobody_wrote_keeps_its_place() -> None:
+def test_a_value_that_no_client_wrote_keeps_its_position() -> None:
     history = make_history(OneKey(), [], [answer({A: 1}, (b"forged", 5))], Observer())  # type: ignore[arg-type]
     assert history.reads[0].siblings == [Sibling(*NEVER_STORED, 5 << 16, b"forged")]
 
 
-def test_operation_ids_are_known_as_records_keep_them() -> None:
+def test_operation_ids_are_matched_in_their_stored_form() -> None:
     from quorate.api.arguments import operation_id
 
     for operation in (10**18, 10**18 + 1, 9 * 10**18):
@@ -95,7 +97,7 @@ def test_a_store_holds_what_it_was_given() -> None:
         assert [violation.check for violation in check_store(1, held, stored)] == ["store"]
 
 
-def test_a_clock_goes_by_its_file_when_told(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_clock_follows_its_offset_file_when_enabled(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "clock"
     clock = OffsetClock(path)
     assert abs(clock.wall_ms() - SystemClock().wall_ms()) < 1_000_000

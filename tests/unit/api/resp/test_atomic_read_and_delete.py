@@ -31,7 +31,7 @@ def test_a_token_is_given_to_one_client() -> None:
 
 
 @pytest.mark.parametrize("value", [("SET", "b:k", "v"), ("SADD", "b:k", "v"), ("INCR", "b:k")])
-def test_one_client_is_told_that_it_has_deleted_a_key(value: tuple[str, ...]) -> None:
+def test_only_one_client_is_told_that_it_deleted_a_key(value: tuple[str, ...]) -> None:
     cluster, clients = clients_of_one_node(5)
     clients[0].call(*value)
     assert sorted(ask_together(clients, "DEL", "b:k")) == [0, 0, 0, 0, 1]  # type: ignore[type-var]
@@ -96,7 +96,7 @@ def test_a_node_that_reaches_no_replica_adds_but_does_not_remove() -> None:
         ("SADD b:k {}", "SCARD b:new"),
     ],
 )
-def test_what_is_added_during_a_rename_stays_and_the_rest_is_moved(addition: str, read: str, conflicts: str) -> None:
+def test_members_added_during_a_rename_stay_and_the_rest_is_moved(addition: str, read: str, conflicts: str) -> None:
     cluster, [collector, *adding] = clients_of_one_node(4)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, reply))
     adding[0].call(*addition.format("first").split())
@@ -135,7 +135,7 @@ def test_a_reset_through_any_node_leaves_no_earlier_increments(gap_ms: int, valu
 
 
 @pytest.mark.parametrize("value", ["SET", "SADD", "PFADD"])
-def test_of_clients_of_different_nodes_one_is_told_that_it_has_deleted_a_key(value: str) -> None:
+def test_only_one_of_several_nodes_clients_is_told_that_it_deleted_a_key(value: str) -> None:
     cluster, _ = clients_of_one_node(1)
     clients = [ClusterClient(cluster, server_of(cluster, node)) for node in cluster.nodes]
     clients[0].call(value, "b:k", "v")
@@ -162,7 +162,7 @@ def test_a_context_protects_the_elements_that_it_has_not_seen(conflicts: str, no
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("ahead", [1, 2, 3])
-def test_a_later_value_elsewhere_does_not_cost_them_either(ahead: int) -> None:
+def test_a_later_value_elsewhere_does_not_remove_unseen_elements(ahead: int) -> None:
     """With conflicts=lww, a put that loses by time to one that its node has missed needs a second round."""
     cluster, [client] = clients_of_one_node(1)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": "lww"}, reply))
