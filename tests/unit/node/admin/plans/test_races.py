@@ -147,7 +147,7 @@ def deaf_and_once_only(monkeypatch: pytest.MonkeyPatch, cluster: MembershipClust
     genuine, transmit = decisions.decide, cluster.transmit
     tried: list[int] = []
 
-    def once(change: Change, done: Decided) -> None:
+    def once(change: Change, done: Decided, awaits_vote: bool = False) -> None:
         def checked(present: ClusterMetadata) -> ClusterMetadata:
             if tried and present.ring.version != tried[0]:
                 tried.append(present.ring.version)
@@ -155,7 +155,7 @@ def deaf_and_once_only(monkeypatch: pytest.MonkeyPatch, cluster: MembershipClust
             tried[:] = [present.ring.version]
             return change(present)
 
-        genuine(checked, done)
+        genuine(checked, done, awaits_vote=awaits_vote)
 
     def without_assents(sender: int, target: int, message: PeerMessage) -> None:
         if not (target == 1 and isinstance(message, Assent)):

@@ -116,7 +116,7 @@ def test_a_wiped_member_eventually_serves_without_voting_if_one_member_stays_unr
     assert told(cluster) and memory(cluster) is Memory.LOST
     assert not isinstance(cluster.put(WIPED, b"new", b"v", w=2), Failure)
     refused = set_ttl(cluster, WIPED, 9)
-    assert isinstance(refused, Failure) and "no vote" in refused.message
+    assert isinstance(refused, Failure) and "cannot vote" in refused.message
     answers: list[Admin | Failure] = []
     cluster.nodes[1].set_bucket(b"b", {"ttl": "9"}, answers.append)
     cluster.run_until(lambda: bool(answers), "one vote of three decides nothing")
