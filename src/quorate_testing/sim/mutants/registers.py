@@ -62,8 +62,8 @@ def one_replica_judges_a_condition(patches: Patches) -> None:
 
 @mutant("All records of one term have the same ballot.", CHECKS, CALM, WHY)
 def writes_of_a_round_share_a_ballot(patches: Patches) -> None:
-    def encode(self: Any, node: Any, ballot: Ballot, trace: int) -> bool:
-        return bool(genuine(self, node, numbered(ballot, 1), trace))
+    def encode(self: Any, node: Any, ballot: Ballot) -> bool:
+        return bool(genuine(self, node, numbered(ballot, 1)))
 
     genuine = patches.replace(KeyWrite, "encode", encode)
 
