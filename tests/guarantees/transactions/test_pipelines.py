@@ -112,6 +112,40 @@ def test_a_function_is_loaded_before_the_next_command_calls_it():
     assert cluster.client(2).call(*call) == 1
 
 
+@pytest.mark.parametrize("properties", [("conflicts=lww",), ("read_only=true",)])
+def test_reads_that_no_leader_orders_run_together_after_the_writes_before_them(properties):
+    cluster = redis_cluster()
+    client = cluster.client(2)
+    assert not isinstance(client.call("KV.BUCKET", "d", *properties), ReplyError)
+    cluster.world.run(3_000)
+    began_ms = cluster.world.now_ms
+    written, *found = client.pipeline(("SET", "d:k", 1), *[("GET", "d:k")] * 100)
+    assert found == [b"1" if written == b"OK" else None] * 100 and cluster.world.now_ms - began_ms < 50
+
+
+def test_dropping_a_bucket_deletes_only_the_writes_sent_before(caplog):
+    caplog.set_level("INFO", "quorate.audit")
+    commands = [("SET", "d:old", 1), ("KV.DROP", "d"), ("SET", "d:new", 1)]
+    cluster = redis_cluster()
+    cluster.client(2).pipeline(*commands)
+    assert cluster.client(2).call("MGET", "d:old", "d:new") == [None, b"1"]
+    assert "KV.DROP" in caplog.text
+
+
+@pytest.mark.parametrize("end", ["resume_writing", "hang_up"])
+def test_a_pipeline_waits_while_its_client_does_not_read(end):
+    cluster = redis_cluster()
+    client, other = cluster.client(2), cluster.client(3)
+    other.call("SET", "b:large", bytes(BATCH_REPLIES_BYTES_MAX // 2))
+    client.send(*[("INCR", "b:x"), ("GET", "b:large")] * 10)
+    client._connection.pause_writing()
+    cluster.world.run(100)
+    assert int(other.call("GET", "b:x")) <= 2
+    client.hang_up() if end == "hang_up" else client._connection.resume_writing()
+    cluster.world.run(100)
+    assert other.call("GET", "b:x") == b"10"
+
+
 def a_repeated_batch_takes_effect_once(fault="lost reply", after_ms=0):
     cluster = redis_cluster()
     client = cluster.client(2)

@@ -24,7 +24,17 @@ from quorate.api.resp.listener import Client, RespListener
 from quorate.api.resp.options import LATE, TOO_LATE, Late, TimeLimit, time_left
 from quorate.api.resp.overload_retries import RetryingStore
 from quorate.api.resp.parser import CommandDropped, NoRoom, ProtocolError, RequestParser
-from quorate.api.resp.pipeline import ALL_KEYS, CHANGES, IN_SEQUENCE, NO_KEYS, SETS, PendingReply, Ticket, Transaction
+from quorate.api.resp.pipeline import (
+    ALL_KEYS,
+    CHANGES,
+    IN_SEQUENCE,
+    NO_KEYS,
+    READS,
+    SETS,
+    PendingReply,
+    Ticket,
+    Transaction,
+)
 from quorate.api.resp.rights import check_rights, is_known_allowed
 from quorate.api.resp.subscriptions import Subscriber
 from quorate.api.resp.tracking import Tracker
@@ -46,6 +56,8 @@ NO_ROOM: Final = "requests of other clients take up all memory for large values;
 _ERROR_PREFIX: Final = 45  # "-"
 _ORDERED_KEYS_MAX: Final = 8_192
 """A command with more keys runs alone, because entering the lanes of all of them would stall the node."""
+_ORDERED_WITHOUT_KEYS: Final = frozenset(("script", "function", "kv.drop", "kv.swap", "kv.bucket", "kv.feed"))
+"""These commands name no key, but change what the commands around them do."""
 _HALF_CLOSED_MS: Final = 500.0
 """A client that has half-closed its connection may still read. After a reply this slow, assume a timeout."""
 
@@ -139,6 +151,7 @@ class RespConnection(Client):
         self._closing = True
         self.pending.clear()
         self.key_order.drop()
+        self.sequence.set_paused(False)
         self._parser = RequestParser()
         self.server.memory.hold(self, 0)
         self.store = self.server.store
@@ -175,9 +188,11 @@ class RespConnection(Client):
 
     def pause_writing(self) -> None:
         self._writing_paused_since_ms = self.server.now_ms
+        self.sequence.set_paused(True)
 
     def resume_writing(self) -> None:
         self._writing_paused_since_ms = None
+        self.sequence.set_paused(False)
         if self.deferred:
             self.flush_soon()
         self._go_on()
@@ -635,14 +650,27 @@ class RespConnection(Client):
 
     def _run_ordered(self, command: Command, arguments: list[bytes]) -> None:
         """A command that arrives alone needs no sequence, and takes the shortest way."""
-        if command.kind == NO_KEYS and command.group != "scripting":
+        if command.kind == NO_KEYS and command.name not in _ORDERED_WITHOUT_KEYS:
             self.start(command, arguments)
         elif self._parser.has_more or not self.key_order.free(ALL_KEYS) or self.sequence.refusal is not None:
-            self.run_in_order(command.in_sequence or command, arguments, command.in_sequence is not None)
+            if command.kind == READS and command.on_one_key and self._has_no_order(arguments[1]):
+                self.run_in_order(command, arguments, READS)
+            elif command.in_sequence is not None:
+                self.run_in_order(command.in_sequence, arguments, IN_SEQUENCE)
+            else:
+                self.run_in_order(command, arguments)
         elif command.on_one_key and len(arguments) <= limits.PIPELINE_REQUEST_ARGUMENTS:
             self._start_alone(ALL_KEYS, command, arguments)
         else:
             self.run_in_order(command, arguments)
+
+    def _has_no_order(self, name: bytes) -> bool:
+        """True if reads of this key may pass other such reads: it cannot change, or its replicas may differ anyway."""
+        try:
+            bucket = self.server.store.bucket_properties(self.key(name)[0])
+        except CallerError:
+            return False
+        return not bucket.serialised or bool(bucket.read_only)
 
     def _start_alone(self, key: bytes, command: Command, arguments: list[bytes]) -> None:
         self.start(command, arguments)
@@ -694,13 +722,14 @@ class RespConnection(Client):
         transaction.refuse()
         return error
 
-    def run_in_order(self, command: Command, arguments: list[bytes], in_sequence: bool = False) -> None:
-        """Run a command once the earlier commands on its keys allow it.
+    def run_in_order(self, command: Command, arguments: list[bytes], shared_kind: int = 0) -> None:
+        """Run a command once the earlier commands on its keys allow it. If all keys have one lane, only neighbours
+        with the same `shared_kind` start together.
 
         A request's time limit begins when it starts. So large commands count as several requests, and the connection
         starts only as much work as the node can finish in time.
         """
-        ticket = Ticket(IN_SEQUENCE, [ALL_KEYS]) if in_sequence else self._ticket(command, arguments)
+        ticket = Ticket(shared_kind, [ALL_KEYS]) if shared_kind else self._ticket(command, arguments)
         ticket.account = self.account
         self.runs_alone = ticket.runs_alone
         if len(ticket.names) > 1:
@@ -710,7 +739,7 @@ class RespConnection(Client):
             ticket.more_requests = len(arguments) // limits.PIPELINE_REQUEST_ARGUMENTS
             if ticket.members:  # Such commands start together, but their coordinator applies them one by one.
                 ticket.more_requests += _size_of(arguments) // limits.PIPELINE_REQUEST_BYTES
-        if in_sequence:
+        if shared_kind:
             ticket.held_bytes += _size_of(arguments)
         elif self.is_ordered:
             ticket.kind, ticket.names = CHANGES, [ALL_KEYS]
@@ -747,6 +776,7 @@ class RespConnection(Client):
 
     def _started(self, ticket: Ticket, pending: PendingReply) -> None:
         if pending.body is None:
+            ticket.answered = None if pending.ticket is None else pending.ticket.answered  # For the audit log.
             pending.ticket = ticket
         else:
             ticket.kind = CHANGES  # A command that is refused immediately has not joined the sequence.

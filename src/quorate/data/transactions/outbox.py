@@ -74,6 +74,7 @@ class Sequence:
         self.unanswered = 0
         self._is_busy = False
         """True from when its next programs may be sent until they have their results."""
+        self._is_paused = False
         self.needs_own_batch = False
         self.advanced_ms = 0.0
         """When the sequence was last empty, or a leader last answered it."""
@@ -91,6 +92,11 @@ class Sequence:
         self.unanswered -= 1
         self._go_on()
 
+    def set_paused(self, is_paused: bool) -> None:
+        """Send nothing while the client does not read its replies, because further ones would fill the memory."""
+        self._is_paused, self.advanced_ms = is_paused, self.outbox.clock.monotonic_ms()
+        self._go_on()
+
     def resume(self, taken: list[Submission], results: list[Result]) -> None:
         """Pass on the results of the first programs in `taken`. The others wait again."""
         self.waiting.extendleft(reversed(taken[len(results) :]))
@@ -100,7 +106,7 @@ class Sequence:
         self._go_on()
 
     def _go_on(self) -> None:
-        if not self._is_busy and self.waiting and self.unanswered <= len(self.waiting):
+        if not (self._is_busy or self._is_paused) and self.waiting and self.unanswered <= len(self.waiting):
             self._is_busy = True
             self.outbox.add(self)
 

@@ -183,6 +183,8 @@ def test_an_element_does_not_return_to_a_bucket_that_was_deleted(properties, add
     node, transmit = cluster.fallback, cluster.transmit
     delete = partial(MembershipCluster.call, cluster, partial(cluster.nodes[cluster.first].delete_buckets, [b"b"]))
     delete()
+    for number in cluster.nodes:  # A leader without a Redis front end would decline the pop.
+        cluster.call(number, "PING")
     cluster.call(node, on_key(f"wait 1000; KV.BUCKET b {properties}; wait 1000; {add}; wait 10; PING"))
     client = send(cluster, node, on_key(take))
     cluster.sent.clear()
