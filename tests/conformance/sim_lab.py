@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from quorate.base.errors import StorageError
 from quorate.base.ports import Engine
-from quorate_testing.sim.disk import Disk, SimEngine
-from quorate_testing.sim.loop import Process, VirtualLoop
-from quorate_testing.sim.random_streams import Streams
+from quorate_testing.sim.base.loop import Process, VirtualLoop
+from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.machine.disk import Disk, SimEngine
 
 
 class SimLab:

@@ -9,7 +9,7 @@ import sys
 from typing import Any, cast
 
 from quorate.base.ports import Engine, Space
-from quorate_testing.sim.register_client import BUCKET_REGISTERS
+from quorate_testing.sim.base.buckets import BUCKET_REGISTERS
 from quorate_testing.trials.node import main
 
 FORGOTTEN_MAX = 5

@@ -21,7 +21,7 @@ from quorate.base.members import Member
 from quorate.server.cluster.cluster_file import found_cluster, write_cluster_file
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import new_id
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.tables.ledger import BUCKET, Ledger
 from quorate_testing.sim.tables.sdk import Document, FeedPage
 from quorate_testing.sim.transactions.dialogue import Table

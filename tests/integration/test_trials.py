@@ -16,11 +16,12 @@ from typing import Any
 import pytest
 
 from quorate.base.ports import Space
+from quorate_testing.sim.base.check_names import Check
 from quorate_testing.trials.__main__ import document_of, main
 from quorate_testing.trials.cluster import RealCluster
-from quorate_testing.trials.judgement import open_stores, stored_in
 from quorate_testing.trials.nemesis import NEMESES, Scene, pause
 from quorate_testing.trials.run import Options, Report, run_trial
+from quorate_testing.trials.verdict import open_stores, stored_in
 from tests.conftest import EVENT_TIMEOUT_S
 from tests.programs import need
 
@@ -97,7 +98,7 @@ def test_an_acknowledged_record_that_is_gone_from_all_stores_is_seen(scenes: lis
                 engine.write([(Space.DATA, key, None)])
 
     report = run("pause", tamper=take_one_away)
-    assert {violation.check for violation in report.violations} == {"D", "store"}, report.violations
+    assert {violation.check for violation in report.violations} == {Check.LOST_WRITE, "store"}, report.violations
     assert all(repr(taken[0]) in violation.message for violation in report.violations)
     assert Path(report.folder, "record").is_dir(), "what was found can be looked at"
     shutil.rmtree(report.folder)
@@ -108,7 +109,7 @@ def test_an_acknowledged_record_that_is_gone_from_all_stores_is_seen(scenes: lis
 def test_a_store_that_forgets_is_seen() -> None:
     program = Path(__file__).with_name("forgetful_node.py")
     report = run("pause", node_command=(sys.executable, str(program)))
-    assert {violation.check for violation in report.violations} >= {"store", "C"}, report.violations
+    assert {violation.check for violation in report.violations} >= {"store", Check.CONVERGENCE}, report.violations
     assert all("n2" in found.message for found in report.violations if found.check == "store")
     shutil.rmtree(report.folder)
 

@@ -26,7 +26,7 @@ from quorate.values.expiry.strings import change_expiry
 from quorate.values.versions.algebra import resolve_last_write_wins, sync, update
 from quorate.values.versions.contexts import context_of
 from quorate.values.versions.losers import without_losers
-from quorate_testing.sim.record_invariants import check
+from quorate_testing.sim.observers.record_invariants import check
 from tests.property.causal_graph import NOTHING, CausalGraph, Event, History
 
 BIRTH_MS = 1_750_000_000_000

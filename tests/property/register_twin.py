@@ -6,7 +6,7 @@ import random
 from collections.abc import Sequence
 from itertools import combinations, permutations
 
-from quorate_testing.sim.history import OK, UNKNOWN
+from quorate_testing.sim.base.history import OK, UNKNOWN
 from quorate_testing.sim.registers.history import CAS, READ, WRITE, Kind, Operation, Value, checked
 
 

@@ -44,7 +44,7 @@ from quorate.values.versions.algebra import sync, update
 from quorate.values.versions.context_tokens import decode_context, encode_context
 from quorate.values.versions.contexts import context_of
 from quorate.values.versions.write_rules import SUPERSEDED_KEPT_MS, Rules
-from quorate_testing.sim.record_invariants import check
+from quorate_testing.sim.observers.record_invariants import check
 from tests.sampling import first_of
 
 SEEDS = first_of(range(16))

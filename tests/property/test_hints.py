@@ -13,7 +13,7 @@ from quorate.dynamo.versions.record import Record, Sibling, decode_record, encod
 from quorate.dynamo.versions.values import Values
 from quorate.storage.commit_queue import CommitQueue
 from quorate.values.versions.algebra import sync
-from quorate_testing.sim.record_invariants import check
+from quorate_testing.sim.observers.record_invariants import check
 from tests.sampling import examples
 from tests.unit.dynamo.store.node_ports import node_ports
 from tests.unit.small_cluster import DictEngine, Ports, World

@@ -22,7 +22,7 @@ from quorate.dynamo.versions.version_vectors import covers
 from quorate.replica.new_versions import NodeVersions
 from quorate.values.requests import PutRequest
 from quorate.values.versions.contexts import context_of
-from quorate_testing.sim.record_invariants import check
+from quorate_testing.sim.observers.record_invariants import check
 from tests.property.causal_graph import NOTHING, CausalGraph, Event, History
 from tests.sampling import examples
 from tests.unit.small_cluster import SmallCluster

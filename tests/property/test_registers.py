@@ -8,7 +8,7 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate_testing.sim.history import OK, UNKNOWN, Outcome
+from quorate_testing.sim.base.history import OK, UNKNOWN, Outcome
 from quorate_testing.sim.registers.history import (
     CAS,
     LINEARIZABLE,

@@ -14,7 +14,7 @@ from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Reco
 from quorate.node.upkeep.tombstones.rules import NEVER, collectable, collected, dead_since_ms, may_be_collected
 from quorate.values.versions.algebra import sync, update
 from quorate.values.versions.contexts import context_of
-from quorate_testing.sim.record_invariants import check
+from quorate_testing.sim.observers.record_invariants import check
 from tests.property.pure_replicas import BIRTH_MS, Disk, PureReplicas, PureStore
 from tests.sampling import examples
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from quorate_testing.sim.options import SimOptions
+from quorate_testing.sim.base.options import SimOptions
 
 
 class Pinned(NamedTuple):

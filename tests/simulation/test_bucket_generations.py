@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.bucket_generations.model import Model, Period, Read, Write
-from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.run import run
 from tests.simulation.tiers import tiers
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import pytest
 
-from quorate_testing.sim.options import SimOptions
-from quorate_testing.sim.replay import replay_command
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.run import run
+from quorate_testing.sim.runner.replay import replay_command
 from tests.sampling import seed_of_the_sources
 from tests.simulation.tiers import tiers
 

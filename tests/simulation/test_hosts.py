@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from quorate_testing.sim.coverage import idle_reason
-from quorate_testing.sim.faults.kinds import BLACKOUT, LOST_HOST, REBOOT_TWO, SLOW_HOST
+from quorate_testing.sim.base.fault_kinds import BLACKOUT, LOST_HOST, REBOOT_TWO, SLOW_HOST
 from quorate_testing.sim.run import SimOptions, run
+from quorate_testing.sim.runner.coverage import idle_reason
 
 SEEDS = range(1, 21)
 WORKLOADS = ("storage", "mixed", "transactions", "buckets", "tables")

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from quorate_testing.sim.batch import replay_command
-from quorate_testing.sim.cluster import add_counts
-from quorate_testing.sim.faults import MEMBERSHIP
+from quorate_testing.sim.base.fault_kinds import MEMBERSHIP
+from quorate_testing.sim.cluster.cluster import add_counts
 from quorate_testing.sim.run import SimOptions, run
+from quorate_testing.sim.runner.batch import replay_command
 
 CALM = SimOptions(seconds=20, faults=(MEMBERSHIP,))
 ROUGH = SimOptions(

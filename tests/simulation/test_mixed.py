@@ -8,13 +8,13 @@ import pytest
 from click.testing import CliRunner
 
 from quorate_testing.cli.sim_command import sim_command
-from quorate_testing.sim.batch import run_twice
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mixed.run import MixedSimulation
-from quorate_testing.sim.mutants.hunt import SEEDS_MAX, hunt
 from quorate_testing.sim.mutants.registry import hunted, named
-from quorate_testing.sim.options import SimOptions
-from quorate_testing.sim.replay import replay_command
 from quorate_testing.sim.run import run
+from quorate_testing.sim.runner.batch import run_twice
+from quorate_testing.sim.runner.mutant_search import SEEDS_MAX, hunt
+from quorate_testing.sim.runner.replay import replay_command
 from tests.simulation.tiers import tiers
 
 MIXED = SimOptions(workload="mixed")

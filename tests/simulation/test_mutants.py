@@ -17,13 +17,14 @@ from quorate.base.errors import CallerError
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.store.records import RecordStore
 from quorate.node.available.plain.put import ExtendedPut
-from quorate_testing.sim.faults.kinds import ALL_KINDS
-from quorate_testing.sim.history import Violation
-from quorate_testing.sim.mutants.hunt import SEEDS_MAX, Hunt, hunt, hunt_ranges, median_seeds, seen_by
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_kinds import ALL_KINDS
+from quorate_testing.sim.base.history import Violation
+from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import ALIASES, Mutant, hunted, mutants, named, planted
-from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.run import run
+from quorate_testing.sim.runner.mutant_search import SEEDS_MAX, Hunt, hunt, hunt_ranges, median_seeds, seen_by
 
 pytestmark = pytest.mark.sources
 
@@ -187,9 +188,9 @@ def test_a_run_applies_its_mutant_and_restores_the_code() -> None:
 
 def test_only_the_checks_that_a_mutant_names_count() -> None:
     mutant = named("fsync-is-skipped")
-    assert seen_by(mutant, _outcome("heal", "T")) is None
-    found = seen_by(mutant, _outcome("heal", "D", "W"))
-    assert found is not None and found.check == "D"
+    assert seen_by(mutant, _outcome("heal", Check.HASH_TREES)) is None
+    found = seen_by(mutant, _outcome("heal", Check.LOST_WRITE, Check.WRITE_QUORUM))
+    assert found is not None and found.check == Check.LOST_WRITE
 
 
 @pytest.mark.extended

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from quorate_testing.sim.replay import replay_command
 from quorate_testing.sim.run import run
+from quorate_testing.sim.runner.replay import replay_command
 from tests.simulation.pinned import PINNED, Pinned
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from quorate_testing.sim.faults.kinds import ALL_SET_BACK
-from quorate_testing.sim.options import SimOptions
-from quorate_testing.sim.replay import replay_command
+from quorate_testing.sim.base.fault_kinds import ALL_SET_BACK
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.run import run
+from quorate_testing.sim.runner.replay import replay_command
 from tests.simulation.tiers import tiers
 
 SEEDS = range(1, 9)

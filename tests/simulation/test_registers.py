@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from quorate_testing.sim.cluster import add_counts
-from quorate_testing.sim.options import SimOptions
-from quorate_testing.sim.replay import replay_command
+from quorate_testing.sim.base.options import SimOptions
+from quorate_testing.sim.cluster.cluster import add_counts
 from quorate_testing.sim.run import run
+from quorate_testing.sim.runner.replay import replay_command
 from tests.simulation.tiers import tiers
 
 OPTIONS = SimOptions(seconds=10, clients=1, keys=1, cold_keys=2, register_clients=5)

@@ -11,7 +11,7 @@ from quorate.dynamo.ring.transition import staged
 from quorate.metadata.contents import ClusterMetadata, to_value
 from quorate.metadata.placement.create import create_ring
 from quorate.metadata.plans.succession import with_buckets, with_changes
-from quorate_testing.sim.rings import Rings
+from quorate_testing.sim.observers.rings import Rings
 from tests.property.transition_model import member
 
 

@@ -11,17 +11,17 @@ import pytest
 
 from quorate.dynamo.ring.transition import staged
 from quorate.metadata.placement.joint import JointPlacements
-from quorate_testing.sim import placement_check
-from quorate_testing.sim.batch import replay_command
-from quorate_testing.sim.cluster import add_counts
-from quorate_testing.sim.faults import KINDS, ONE_DOWN
-from quorate_testing.sim.faults.kinds import OF_REGIONS
-from quorate_testing.sim.layout import Layout, make_ring
-from quorate_testing.sim.placement_check import check_placement
-from quorate_testing.sim.random_streams import Streams
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_kinds import KINDS, OF_REGIONS, ONE_DOWN
+from quorate_testing.sim.base.layout import Layout, make_ring
+from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.checks import placement as placement_check
+from quorate_testing.sim.checks.placement import check_placement
+from quorate_testing.sim.cluster.cluster import add_counts
+from quorate_testing.sim.cluster.swarm import PARTITIONS, choose
 from quorate_testing.sim.run import SimOptions, Simulation, run
-from quorate_testing.sim.swarm import PARTITIONS, choose
-from quorate_testing.sim.workload import LARGE_MIN_BYTES
+from quorate_testing.sim.runner.batch import replay_command
+from quorate_testing.sim.storage.dispatcher import LARGE_MIN_BYTES
 from tests.simulation.tiers import tiers
 
 OPTIONS = SimOptions(seconds=20)
@@ -99,7 +99,7 @@ def test_members_share_hosts_and_replicas_do_not(monkeypatch: pytest.MonkeyPatch
     apart = [msgspec.structs.replace(member, host=member.name) for member in ring.members]
     blind = JointPlacements(msgspec.structs.replace(ring, members=apart))
     monkeypatch.setattr(placement_check, "JointPlacements", lambda ring, region: blind)
-    assert {violation.check for violation in check_placement(ring, 3)} == {"P"}
+    assert {violation.check for violation in check_placement(ring, 3)} == {Check.PLACEMENT}
 
 
 @pytest.mark.slow

@@ -8,10 +8,10 @@ from collections.abc import Callable
 
 import pytest
 
-from quorate_testing.sim.options import SimOptions
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.run import quiet_logs, run
 from quorate_testing.sim.transactions.dialogue import Answer, Dialogue, spread
-from quorate_testing.sim.transactions.leftovers import leftovers, progress
+from quorate_testing.sim.transactions.intents import leftovers, progress
 from quorate_testing.sim.transactions.run import TransactionSimulation
 from tests.simulation.tiers import tiers
 

@@ -8,17 +8,17 @@ from quorate.base.keyspace import storage_key
 from quorate.values.crdt.writes import ElementWrite
 from quorate.values.elements.changes import ADD, ASSIGN, REMOVE, Change
 from quorate.values.elements.elements import COUNTER, HASH, SET
-from quorate_testing.sim.element_client import (
-    BUCKET_ELEMENTS,
+from quorate_testing.sim.base.buckets import BUCKET_ELEMENTS
+from quorate_testing.sim.base.history import History
+from quorate_testing.sim.base.options import SimOptions
+from quorate_testing.sim.run import run
+from quorate_testing.sim.runner.replay import replay_command
+from quorate_testing.sim.storage.element_client import (
     ElementHistory,
     ElementReadEntry,
     ElementWriteEntry,
     check_elements,
 )
-from quorate_testing.sim.history import History
-from quorate_testing.sim.options import SimOptions
-from quorate_testing.sim.replay import replay_command
-from quorate_testing.sim.run import run
 from tests.simulation.tiers import tiers
 
 KEYS = {

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from quorate_testing.sim.history import FAILED, UNKNOWN
+from quorate_testing.sim.base.history import FAILED, UNKNOWN
 from quorate_testing.sim.registers.history import (
     READ,
     WRITE,

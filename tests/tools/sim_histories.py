@@ -6,8 +6,8 @@ from quorate.base.ports import Space
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling, VersionVector, encode_record
 from quorate.storage.envelope import digest_of, pack
-from quorate_testing.sim.history import Ack, Violation, WriteEntry
-from quorate_testing.sim.observer import Observer
+from quorate_testing.sim.base.history import Ack, Violation, WriteEntry
+from quorate_testing.sim.observers.observer import Observer
 
 KEY = b"\x00\x01\x05cartsk"
 A = make_actor(1, 7)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate_testing.sim.history import FAILED, UNKNOWN
+from quorate_testing.sim.base.history import FAILED, UNKNOWN
 from quorate_testing.sim.registers.history import (
     ADD,
     ANYTHING,

@@ -7,11 +7,12 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.dynamo.versions.record import Sibling, VersionVector
 from quorate.interface.store import Admin
-from quorate_testing.sim.graves import Graves
-from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Ack, History, ReadEntry, WriteEntry
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Ack, History, ReadEntry, WriteEntry
+from quorate_testing.sim.observers.tombstones import Graves
+from quorate_testing.sim.registers.from_history import STRANGE, measure_registers, registers_of
 from quorate_testing.sim.registers.history import LINEARIZABLE, NOT_LINEARIZABLE, READ, UNDECIDED, WRITE
 from quorate_testing.sim.registers.metadata import PLANS, OperatorLog, check_metadata, outcome_of
-from quorate_testing.sim.registers.of_history import STRANGE, measure_registers, registers_of
 from tests.tools.sim_histories import KEY, A, B, observer_of, record, sibling
 
 QUORUM = 2
@@ -219,7 +220,7 @@ class TestMetadata:
 
     @pytest.mark.parametrize("story", BAD.values(), ids=BAD)
     def test_illegal_register_histories_are_found(self, story: Story) -> None:
-        assert story.checks == ["M"]
+        assert story.checks == [Check.METADATA]
 
     def test_the_newest_rings_count_as_reads(self) -> None:
         story = Story().set("1", 0).set("2", 20)
@@ -229,7 +230,7 @@ class TestMetadata:
         story.log.newest(None, {TTL: "2"}, 40)
         assert story.checks == [], "a version in which something else has changed"
         story.log.newest(None, {TTL: "1"}, 45)
-        assert story.checks == ["M"]
+        assert story.checks == [Check.METADATA]
 
     def test_registers_are_counted_by_verdict(self) -> None:
         story = Story().set("1", 0).commit("p", 0).in_the_end(TTL, "1").in_the_end(PLANS, None)

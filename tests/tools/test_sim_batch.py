@@ -10,11 +10,11 @@ from itertools import count, islice
 
 import pytest
 
-from quorate_testing.sim import batch as module
-from quorate_testing.sim.batch import run_batch, run_twice
-from quorate_testing.sim.options import Outcome, SimOptions
+from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.run import run
-from quorate_testing.sim.workers import LOST_IN_A_ROW_MAX, WorkerLost, Workers
+from quorate_testing.sim.runner import batch as module
+from quorate_testing.sim.runner.batch import run_batch, run_twice
+from quorate_testing.sim.runner.workers import LOST_IN_A_ROW_MAX, WorkerLost, Workers
 from tests.tools.worker_tasks import work
 
 pytestmark = [pytest.mark.slow, pytest.mark.sources]

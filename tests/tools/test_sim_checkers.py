@@ -6,7 +6,11 @@ from quorate.base.ports import Space
 from quorate.dynamo.store.hint import Hint, hint_key, pack_hint
 from quorate.dynamo.versions.record import Record, Sibling, VersionVector, encode_record
 from quorate.storage.envelope import digest_of, pack
-from quorate_testing.sim.checkers import (
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.history import History, ReadEntry, WriteEntry
+from quorate_testing.sim.base.loop import VirtualLoop
+from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.checks.checkers import (
     NOTHING,
     check_failed_never_appears,
     check_no_attempt_back,
@@ -16,13 +20,10 @@ from quorate_testing.sim.checkers import (
     check_quorum_reads,
     check_replicas_equal,
 )
-from quorate_testing.sim.copies import Copies
-from quorate_testing.sim.disk import Disk
-from quorate_testing.sim.history import History, ReadEntry, WriteEntry
-from quorate_testing.sim.loop import VirtualLoop
-from quorate_testing.sim.not_found_check import check_not_found
-from quorate_testing.sim.observer import Observer
-from quorate_testing.sim.random_streams import Streams
+from quorate_testing.sim.checks.not_found import check_not_found
+from quorate_testing.sim.machine.disk import Disk
+from quorate_testing.sim.observers.copies import Copies
+from quorate_testing.sim.observers.observer import Observer
 from tests.tools.sim_histories import FIRST, KEY, A, B, checks, observer_of, record, sibling, write
 
 SECOND = record({A: 2}, sibling(A, 2, b"two"))
@@ -41,11 +42,11 @@ class TestNoLoss:
 
     def test_a_value_that_vanished_is_reported_as_lost(self) -> None:
         writes = [write(b"one", acked={A: 1})]
-        assert checks(check_no_loss(writes, NOTHING, observer_of(FIRST), False)) == ["D"]
+        assert checks(check_no_loss(writes, NOTHING, observer_of(FIRST), False)) == [Check.LOST_WRITE]
 
     def test_a_value_dropped_without_being_replaced_is_reported_as_lost(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={A: 2})]
-        assert checks(check_no_loss(writes, SECOND, observer_of(FIRST, SECOND), False)) == ["D"]
+        assert checks(check_no_loss(writes, SECOND, observer_of(FIRST, SECOND), False)) == [Check.LOST_WRITE]
 
     def test_a_value_that_an_acknowledged_write_replaced_is_not_lost(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={A: 2}, context={A: 1})]
@@ -57,27 +58,29 @@ class TestNoLoss:
 
     def test_a_write_that_failed_replaces_nothing(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, context={A: 1})]
-        assert checks(check_no_loss(writes, SECOND, observer_of(FIRST, SECOND), False)) == ["D"]
+        assert checks(check_no_loss(writes, SECOND, observer_of(FIRST, SECOND), False)) == [Check.LOST_WRITE]
 
     def test_a_replacement_that_is_missing_in_the_end_does_not_excuse_a_loss(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, unknown=True, context={A: 1})]
         final = record({A: 1})
-        assert checks(check_no_loss(writes, final, observer_of(FIRST, SECOND), False)) == ["D"]
+        assert checks(check_no_loss(writes, final, observer_of(FIRST, SECOND), False)) == [Check.LOST_WRITE]
 
     def test_what_the_coordinator_saw_counts_as_context_of_an_overwriting_put(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={A: 2}, context=None)]
         assert check_no_loss(writes, SECOND, observer_of(FIRST, SECOND), False) == []
         blind = observer_of(record({A: 1, B: 1}, sibling(A, 1, b"one"), sibling(B, 1, b"two")))
         writes[1].acks[0].clock = {B: 1}
-        assert checks(check_no_loss(writes, record({A: 1, B: 1}, sibling(B, 1, b"two")), blind, False)) == ["D"]
+        assert checks(check_no_loss(writes, record({A: 1, B: 1}, sibling(B, 1, b"two")), blind, False)) == [
+            Check.LOST_WRITE
+        ]
 
     def test_under_last_write_wins_only_a_later_write_may_replace_a_value(self) -> None:
         early, late = sibling(A, 1, b"one", time=5), sibling(B, 1, b"two", time=9)
         observer = observer_of(record({A: 1}, early), record({B: 1}, late))
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={B: 1})]
         assert check_no_loss(writes, record({A: 1, B: 1}, late), observer, True) == []
-        assert checks(check_no_loss(writes, record({A: 1, B: 1}, early), observer, True)) == ["D"]
-        assert checks(check_no_loss(writes, record({A: 1, B: 1}, late), observer, False)) == ["D"]
+        assert checks(check_no_loss(writes, record({A: 1, B: 1}, early), observer, True)) == [Check.LOST_WRITE]
+        assert checks(check_no_loss(writes, record({A: 1, B: 1}, late), observer, False)) == [Check.LOST_WRITE]
 
     def test_one_acknowledged_dot_of_a_repeated_write_is_enough(self) -> None:
         twice = record({A: 1, B: 1}, sibling(A, 1, b"one", operation=4), sibling(B, 1, b"one", operation=4))
@@ -85,18 +88,18 @@ class TestNoLoss:
         observer = observer_of(twice)
         assert check_no_loss(writes, record({B: 1}, sibling(B, 1, b"one", operation=4)), observer, False) == []
         assert checks(check_no_loss(writes, record({A: 1}, sibling(A, 1, b"one", operation=4)), observer, False)) == [
-            "D"
+            Check.LOST_WRITE
         ]
 
     def test_an_acknowledged_delete_is_a_write_like_any_other(self) -> None:
         deleted = record({A: 1}, sibling(A, 1, b"", operation=8, delete=True))
         writes = [write(b"", acked={A: 1}, operation=8, delete=True)]
         assert check_no_loss(writes, deleted, observer_of(deleted), False) == []
-        assert checks(check_no_loss(writes, NOTHING, observer_of(deleted), False)) == ["D"]
+        assert checks(check_no_loss(writes, NOTHING, observer_of(deleted), False)) == [Check.LOST_WRITE]
 
     def test_an_acknowledged_write_that_no_disk_ever_held_is_lost(self) -> None:
         writes = [write(b"one", acked={A: 1})]
-        assert checks(check_no_loss(writes, FIRST, Observer(), False)) == ["D"]
+        assert checks(check_no_loss(writes, FIRST, Observer(), False)) == [Check.LOST_WRITE]
 
 
 class TestNothingBack:
@@ -107,7 +110,7 @@ class TestNothingBack:
 
     def test_a_replaced_value_that_returns_is_reported(self) -> None:
         both = record({A: 2}, sibling(A, 1, b"one"), sibling(A, 2, b"two"))
-        assert checks(check_nothing_back(self.WRITES, both, observer_of(FIRST, SECOND))) == ["Z"]
+        assert checks(check_nothing_back(self.WRITES, both, observer_of(FIRST, SECOND))) == [Check.RESURRECTION]
 
     def test_a_write_of_unknown_outcome_promises_nothing(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, unknown=True, context={A: 1})]
@@ -120,7 +123,7 @@ class TestNothingBack:
         def judged(*shown: Sibling) -> list[str]:
             return checks(check_no_attempt_back(History(writes, [ReadEntry(KEY, 2, 20, 25, {}, list(shown))])))
 
-        assert judged(retry, sibling(A, 2, b"two")) == ["Z"]
+        assert judged(retry, sibling(A, 2, b"two")) == [Check.RESURRECTION]
         assert judged(retry) == judged(sibling(B, 1, b"other", operation=8), sibling(A, 2, b"two")) == []
         assert judged(retry, sibling(A, 2, b"two", time=200_000 << 16)) == []
 
@@ -128,7 +131,7 @@ class TestNothingBack:
         first, second, third = sibling(A, 1, b"one", operation=7), sibling(A, 2, b"two"), sibling(A, 3, b"three")
         final = Record({A: 3, B: 1}, [third, Sibling(B, 1, 1, b"one", operation=7, ended=(7,))])
         last = write(b"three", number=2, acked={A: 3}, shown=[second])
-        for shown, expected in ([first], ["Z"]), ([], []):
+        for shown, expected in ([first], [Check.RESURRECTION]), ([], []):
             writes = [write(b"two", number=1, acked={A: 2}, shown=shown), last]
             assert checks(check_no_attempt_left(writes, final)) == expected
 
@@ -139,9 +142,9 @@ class TestReplicasEqual:
         assert check_replicas_equal(KEY, (1, 2), {1: None, 2: None, 3: None}) == []
 
     def test_different_missing_or_stray_copies_are_reported(self) -> None:
-        assert checks(check_replicas_equal(KEY, (1, 2), {1: b"x", 2: b"y", 3: None})) == ["C"]
-        assert checks(check_replicas_equal(KEY, (1, 2), {1: b"x", 2: None, 3: None})) == ["C"]
-        assert checks(check_replicas_equal(KEY, (1, 2), {1: b"x", 2: b"x", 3: b"x"})) == ["C"]
+        assert checks(check_replicas_equal(KEY, (1, 2), {1: b"x", 2: b"y", 3: None})) == [Check.CONVERGENCE]
+        assert checks(check_replicas_equal(KEY, (1, 2), {1: b"x", 2: None, 3: None})) == [Check.CONVERGENCE]
+        assert checks(check_replicas_equal(KEY, (1, 2), {1: b"x", 2: b"x", 3: b"x"})) == [Check.CONVERGENCE]
 
 
 class TestQuorumReads:
@@ -157,8 +160,8 @@ class TestQuorumReads:
         assert self.judge(self.read(20, {A: 3, B: 1})) == []
 
     def test_a_read_that_missed_the_write_is_reported(self) -> None:
-        assert self.judge(self.read(20, {B: 1})) == ["R"]
-        assert self.judge(self.read(20, {}, r=1), w=3) == ["R"]
+        assert self.judge(self.read(20, {B: 1})) == [Check.STALE_READ]
+        assert self.judge(self.read(20, {}, r=1), w=3) == [Check.STALE_READ]
 
     def test_a_read_that_need_not_include_the_write_passes(self) -> None:
         assert self.judge(self.read(12, {})) == [], "it began before the acknowledgement"
@@ -170,10 +173,12 @@ class TestQuorumReads:
         assert self.judge(self.read(30, {}), losses_us=[20]) == [], "the copy may be gone"
         assert self.judge(self.read(30, {}), losses_us=[12]) == [], "it was lost while the write was under way"
         assert self.judge(self.read(30, {}), losses_us=[32]) == [], "a loss during the read"
-        assert self.judge(self.read(30, {}), losses_us=[3]) == ["R"], "a loss before the write excuses nothing"
+        assert self.judge(self.read(30, {}), losses_us=[3]) == [Check.STALE_READ], (
+            "a loss before the write excuses nothing"
+        )
 
     def test_a_disk_that_was_wiped_is_filled_before_it_counts(self) -> None:
-        for w, expected in ((2, ["R"]), (1, [])):
+        for w, expected in ((2, [Check.STALE_READ]), (1, [])):
             history = History(
                 [write(b"one", number=1, acked={A: 1}, w=w)], [self.read(30, {}, r=3)], [20], wipes_us=[20]
             )
@@ -190,7 +195,7 @@ class TestNotFound:
         return checks(check_not_found(history, observer_of(FIRST).acked_dots, 3, 2))
 
     def test_one_of_the_queried_replicas_must_have_had_the_write(self) -> None:
-        assert self.judge(write_replicas=2, r=2) == self.judge(write_replicas=3, r=1) == ["N"]
+        assert self.judge(write_replicas=2, r=2) == self.judge(write_replicas=3, r=1) == [Check.NOT_FOUND]
         assert (
             self.judge(write_replicas=1, r=2)
             == self.judge(write_replicas=2, r=1)
@@ -201,15 +206,17 @@ class TestNotFound:
 
     def test_losses_that_the_guarantee_allows_pass(self) -> None:
         assert self.judge(write_replicas=2, r=2, losses_us=[20]) == []
-        assert self.judge(write_replicas=2, r=2, losses_us=[20], wipes_us=[20]) == ["N"], "the new disk is filled first"
+        assert self.judge(write_replicas=2, r=2, losses_us=[20], wipes_us=[20]) == [Check.NOT_FOUND], (
+            "the new disk is filled first"
+        )
         assert self.judge(write_replicas=1, r=3, losses_us=[20], wipes_us=[20]) == []
-        assert self.judge(write_replicas=2, r=2, losses_us=[3, 40]) == ["N"], "before and after"
+        assert self.judge(write_replicas=2, r=2, losses_us=[3, 40]) == [Check.NOT_FOUND], "before and after"
 
 
 class TestFailedNeverAppears:
     def test_a_failed_write_on_a_disk_is_reported(self) -> None:
         history = History([write(b"one")])
-        assert checks(check_failed_never_appears(history, observer_of(FIRST), {})) == ["F"]
+        assert checks(check_failed_never_appears(history, observer_of(FIRST), {})) == [Check.FAILED_WRITE]
         assert check_failed_never_appears(history, Observer(), {}) == []
 
     def test_unknown_and_acknowledged_writes_may_be_stored(self) -> None:
@@ -218,13 +225,19 @@ class TestFailedNeverAppears:
 
     def test_a_failed_or_foreign_value_in_an_answer_is_reported(self) -> None:
         answer = ReadEntry(KEY, 2, 0, 1, {A: 1}, [sibling(A, 1, b"one")])
-        assert checks(check_failed_never_appears(History([write(b"one")], [answer]), Observer(), {})) == ["F"]
-        assert checks(check_failed_never_appears(History([], [answer]), Observer(), {})) == ["F"]
+        assert checks(check_failed_never_appears(History([write(b"one")], [answer]), Observer(), {})) == [
+            Check.FAILED_WRITE
+        ]
+        assert checks(check_failed_never_appears(History([], [answer]), Observer(), {})) == [Check.FAILED_WRITE]
         elsewhere = WriteEntry(0, KEY + b"2", b"one", attempts_unknown=1)
-        assert checks(check_failed_never_appears(History([elsewhere], [answer]), Observer(), {})) == ["F"]
+        assert checks(check_failed_never_appears(History([elsewhere], [answer]), Observer(), {})) == [
+            Check.FAILED_WRITE
+        ]
 
     def test_a_failed_value_in_the_final_record_is_reported(self) -> None:
-        assert checks(check_failed_never_appears(History([write(b"one")]), Observer(), {KEY: FIRST})) == ["F"]
+        assert checks(check_failed_never_appears(History([write(b"one")]), Observer(), {KEY: FIRST})) == [
+            Check.FAILED_WRITE
+        ]
 
 
 class TestObserver:
@@ -256,7 +269,7 @@ class TestObserver:
 
 
 def test_sloppy_writes_and_reads_are_not_checked_against_quorums() -> None:
-    for strict_write, strict_read, expected in ((True, True, ["R"]), (False, True, []), (True, False, [])):
+    for strict_write, strict_read, expected in ((True, True, [Check.STALE_READ]), (False, True, []), (True, False, [])):
         history = History(
             writes=[write(b"one", acked={A: 1}, strict=strict_write)],
             reads=[ReadEntry(KEY, 2, 100, 110, {}, [], strict=strict_read)],

@@ -18,12 +18,13 @@ from quorate.base.errors import CallerError
 from quorate.cli.exit_codes import INTERRUPTED
 from quorate_testing.cli import sim_batch
 from quorate_testing.cli import sim_command as module
-from quorate_testing.sim.batch import Difference, replay_command
-from quorate_testing.sim.faults import KINDS
-from quorate_testing.sim.history import Violation
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_kinds import KINDS
+from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.run import Outcome, SimOptions, run
-from quorate_testing.sim.summary import Summary
-from quorate_testing.sim.transcript import LEGEND, MARK
+from quorate_testing.sim.runner.batch import Difference, replay_command
+from quorate_testing.sim.runner.summary import Summary
+from quorate_testing.sim.runner.transcript import LEGEND, MARK
 from tests.conftest import EVENT_TIMEOUT_S
 
 QUICK = ["--seconds", "2", "--nodes", "3", "--clients", "2"]
@@ -54,7 +55,9 @@ def test_json_has_a_line_for_each_run_and_one_for_the_total() -> None:
 
 
 def test_a_failing_seed_is_shown_with_the_command_that_replays_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    failed = Outcome(9, "0" * 32, 1, 1, "os", {}, {}, [Violation("D", f"write {n} is lost") for n in range(7)])
+    failed = Outcome(
+        9, "0" * 32, 1, 1, "os", {}, {}, [Violation(Check.LOST_WRITE, f"write {n} is lost") for n in range(7)]
+    )
 
     def batch(seeds: range, options: SimOptions, jobs: int) -> Iterator[Outcome]:
         yield failed
@@ -63,7 +66,7 @@ def test_a_failing_seed_is_shown_with_the_command_that_replays_it(monkeypatch: p
     result = invoke("--seed", "9", "--seconds", "5", "--faults", "kill,slow disk")
     assert result.return_value == 1
     assert "seed 9: FAILED" in result.output
-    assert "D: write 0 is lost" in result.output and "… and 2 more" in result.output
+    assert "lost-write: write 0 is lost" in result.output and "… and 2 more" in result.output
     assert "replay: quorate sim --seed 9 --trace --seconds 5 --faults 'kill,slow disk'" in result.output
     assert "1 of 1 runs failed" in result.output
 

@@ -5,8 +5,13 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from quorate_testing.sim.batch import Difference
-from quorate_testing.sim.coverage import (
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_kinds import KINDS
+from quorate_testing.sim.base.history import Violation
+from quorate_testing.sim.base.options import Outcome, SimOptions
+from quorate_testing.sim.run import run
+from quorate_testing.sim.runner.batch import Difference
+from quorate_testing.sim.runner.coverage import (
     EXPECTED,
     LONG_BATCH_RUNS,
     OPERATIONS_MIN,
@@ -15,11 +20,7 @@ from quorate_testing.sim.coverage import (
     states_of,
     unreached,
 )
-from quorate_testing.sim.faults import KINDS
-from quorate_testing.sim.history import Violation
-from quorate_testing.sim.options import Outcome, SimOptions
-from quorate_testing.sim.run import run
-from quorate_testing.sim.summary import SEEDS_LISTED_MAX, Count, Summary, versions
+from quorate_testing.sim.runner.summary import SEEDS_LISTED_MAX, Count, Summary, versions
 
 OPTIONS = SimOptions()
 
@@ -92,7 +93,7 @@ def test_a_long_batch_reports_which_states_it_missed() -> None:
 
 
 def test_a_summary_adds_up() -> None:
-    lost, odd = Violation("D", "lost"), Violation("W", "odd")
+    lost, odd = Violation(Check.LOST_WRITE, "lost"), Violation(Check.WRITE_QUORUM, "odd")
     first = outcome_of(1, {"put ok": 60, "put repeated": 2}, {"kill": 1}, {"reads_hedged": 2})
     second = outcome_of(2, {"put ok": 50}, {"kill": 2, "wipe": 0}, {"reads_hedged": 0}, [lost, odd, lost])
     summary = summary_of(first, second)
@@ -101,7 +102,10 @@ def test_a_summary_adds_up() -> None:
     assert (summary.operations_total, summary.faults_injected) == (110, 3)
     assert summary.operations["put ok"] == Count(110, 2) and summary.operations["put repeated"] == Count(2, 1)
     assert summary.faults == {"kill": Count(3, 2), "wipe": Count(0, 0)}
-    assert summary.states == {"a read is hedged": Count(2, 1)} and summary.violations == {"D": 2, "W": 1}
+    assert summary.states == {"a read is hedged": Count(2, 1)} and summary.violations == {
+        Check.LOST_WRITE: 2,
+        Check.WRITE_QUORUM: 1,
+    }
     assert [(failed.seed, failed.violations) for failed in summary.failed] == [(2, [lost, odd, lost])]
     assert summary.failed[0].replay == "quorate sim --seed 2 --trace"
     assert msgspec.json.decode(msgspec.json.encode(summary), type=Summary) == summary
@@ -115,12 +119,12 @@ def test_a_difference_between_two_runs_of_a_seed_is_a_failure() -> None:
 
 
 def test_lists_of_seeds_are_bounded() -> None:
-    bad = [Violation("D", str(number)) for number in range(50)]
+    bad = [Violation(Check.LOST_WRITE, str(number)) for number in range(50)]
     failed = [outcome_of(seed, operations={}, violations=bad) for seed in range(SEEDS_LISTED_MAX + 5)]
     summary = summary_of(*failed)
     assert summary.failed_runs == summary.idle_runs == SEEDS_LISTED_MAX + 5
     assert len(summary.failed) == len(summary.idle) == SEEDS_LISTED_MAX
-    assert len(summary.failed[0].violations) == 10 and summary.violations == {"D": 50 * len(failed)}
+    assert len(summary.failed[0].violations) == 10 and summary.violations == {Check.LOST_WRITE: 50 * len(failed)}
 
 
 @pytest.mark.slow

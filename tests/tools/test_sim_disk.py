@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.base.ports import OpenReport, Space, Witness
-from quorate_testing.sim.disk import Disk
+from quorate_testing.sim.machine.disk import Disk
 from tests.conformance.sim_lab import SimLab
 
 END = b"\xff" * 8

@@ -13,10 +13,10 @@ from quorate.dynamo.requests import PutResult
 from quorate.node.node import Node
 from quorate.storage.commit_queue import CommitQueue
 from quorate.values.requests import PutRequest
-from quorate_testing.sim.disk import Disk, Operation, SimEngine
-from quorate_testing.sim.faults import DISK_ERROR, DISK_FULL, READ_ONLY
-from quorate_testing.sim.loop import Process, VirtualLoop
-from quorate_testing.sim.random_streams import Streams
+from quorate_testing.sim.base.fault_kinds import DISK_ERROR, DISK_FULL, READ_ONLY
+from quorate_testing.sim.base.loop import Process, VirtualLoop
+from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.machine.disk import Disk, Operation, SimEngine
 from quorate_testing.sim.run import SimOptions, Simulation, run
 from tests.unreliable_engine import UnreliableEngine
 

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from quorate_testing.sim.faults import DAYS, KINDS, MEMBERSHIP
+from quorate_testing.sim.base.fault_kinds import DAYS, KINDS, MEMBERSHIP
 from quorate_testing.sim.run import Outcome, SimOptions, Simulation, run
 from tests.simulation.tiers import tiers
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate_testing.sim.clocks import WALL_START_MS, MachineClock
-from quorate_testing.sim.loop import Process, VirtualLoop
+from quorate_testing.sim.base.loop import Process, VirtualLoop
+from quorate_testing.sim.machine.clocks import WALL_START_MS, MachineClock
 
 
 def test_callbacks_of_equal_time_run_in_the_order_they_were_made_across_processes() -> None:

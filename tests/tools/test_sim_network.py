@@ -12,13 +12,13 @@ from quorate.base.members import Departed
 from quorate.metadata.messages import Candidacy, CandidacyReply
 from quorate.net.messages import PeerMessage
 from quorate.node.admin.reports.messages import StatusRequest
-from quorate_testing.sim.clocks import MachineClock
-from quorate_testing.sim.layout import Layout, make_ring
-from quorate_testing.sim.loop import Process, VirtualLoop
-from quorate_testing.sim.network import Network
-from quorate_testing.sim.random_streams import Streams
-from quorate_testing.sim.trace import Trace
-from quorate_testing.sim.transport import SimTransport
+from quorate_testing.sim.base.layout import Layout, make_ring
+from quorate_testing.sim.base.loop import Process, VirtualLoop
+from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.base.trace import Trace
+from quorate_testing.sim.machine.clocks import MachineClock
+from quorate_testing.sim.network.network import Network
+from quorate_testing.sim.network.transport import SimTransport
 
 SILENCE_MS = PEER_SILENCE_TIMEOUT_MS + PEER_PING_INTERVAL_MS
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate_testing.sim.random_streams import SeededRng, Streams
+from quorate_testing.sim.base.random_streams import SeededRng, Streams
 
 
 def draws(rng: SeededRng, count: int = 20) -> list[float]:

@@ -7,7 +7,7 @@ from itertools import permutations
 
 import pytest
 
-from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Outcome
+from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Outcome
 from quorate_testing.sim.transactions.appends import after_blackout
 from quorate_testing.sim.transactions.serializability import Append, Read, Transaction, anomalies
 

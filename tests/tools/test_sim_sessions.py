@@ -10,10 +10,11 @@ import pytest
 
 from quorate.dynamo.versions.record import Record, VersionVector
 from quorate.dynamo.versions.version_vectors import join
-from quorate_testing.sim.graves import Graves
-from quorate_testing.sim.history import Ack, History, ReadEntry, Source, Violation, WriteEntry, covers
-from quorate_testing.sim.observer import Observer
-from quorate_testing.sim.sessions import GUARANTEES, SessionFindings, check_sessions
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.history import Ack, History, ReadEntry, Source, Violation, WriteEntry, covers
+from quorate_testing.sim.checks.sessions import GUARANTEES, SessionFindings, check_sessions
+from quorate_testing.sim.observers.observer import Observer
+from quorate_testing.sim.observers.tombstones import Graves
 from tests.tools.sim_histories import KEY, A, B, observer_of, record, sibling
 
 N = 3
@@ -98,10 +99,10 @@ class TestReadYourWrites:
     def test_a_read_that_includes_its_sessions_write_passes_and_is_counted(self) -> None:
         findings = self.judge({A: 1})
         assert found(findings) == []
-        assert findings.pairs["S-RYW"] == 1
+        assert findings.pairs[Check.READ_YOUR_WRITES] == 1
 
     def test_a_read_that_misses_its_sessions_write_fails(self) -> None:
-        assert found(self.judge({B: 4})) == ["S-RYW"]
+        assert found(self.judge({B: 4})) == [Check.READ_YOUR_WRITES]
 
     def test_a_replaced_write_counts_as_seen_without_being_returned(self) -> None:
         assert found(self.judge({A: 7})) == []
@@ -110,10 +111,10 @@ class TestReadYourWrites:
     def test_nothing_is_required_without_overlapping_quorums_or_across_sessions(self, case: dict[str, int]) -> None:
         findings = self.judge({}, **case)
         assert found(findings) == []
-        assert findings.pairs["S-RYW"] == 0
+        assert findings.pairs[Check.READ_YOUR_WRITES] == 0
 
     def test_r_1_overlaps_w_3(self) -> None:
-        assert found(self.judge({}, r=1, w=3)) == ["S-RYW"]
+        assert found(self.judge({}, r=1, w=3)) == [Check.READ_YOUR_WRITES]
 
     def test_a_sloppy_write_promises_nothing(self) -> None:
         assert found(judge([put(b"one", 10, {A: 1}, strict=False)], [read(30, {})], ONE)) == []
@@ -127,10 +128,10 @@ class TestReadYourWrites:
         assert found(self.judge({}, key_losses_us={KEY: [loss_us]})) == []
 
     def test_an_earlier_unrelated_or_unacknowledged_loss_excuses_no_miss(self) -> None:
-        assert found(self.judge({}, losses_us=[9])) == ["S-RYW"]
-        assert found(self.judge({}, losses_us=[36])) == ["S-RYW"]
-        assert found(self.judge({}, key_losses_us={b"other": [20]})) == ["S-RYW"]
-        assert found(self.judge({}, unsynced_losses_us=[20])) == ["S-RYW"]
+        assert found(self.judge({}, losses_us=[9])) == [Check.READ_YOUR_WRITES]
+        assert found(self.judge({}, losses_us=[36])) == [Check.READ_YOUR_WRITES]
+        assert found(self.judge({}, key_losses_us={b"other": [20]})) == [Check.READ_YOUR_WRITES]
+        assert found(self.judge({}, unsynced_losses_us=[20])) == [Check.READ_YOUR_WRITES]
 
     def test_an_acknowledgement_that_fits_two_dots_requires_nothing(self) -> None:
         twice = record({A: 1, B: 1}, sibling(A, 1, b"one", operation=7), sibling(B, 1, b"one", operation=7))
@@ -139,8 +140,8 @@ class TestReadYourWrites:
 
     def test_a_collected_write_need_not_be_seen(self) -> None:
         assert found(self.judge({}, graves=collected(25, {A: 1}))) == []
-        assert found(self.judge({}, graves=collected(36, {A: 1}))) == ["S-RYW"], "not yet"
-        assert found(self.judge({}, graves=collected(25, {B: 1}))) == ["S-RYW"], "another event"
+        assert found(self.judge({}, graves=collected(36, {A: 1}))) == [Check.READ_YOUR_WRITES], "not yet"
+        assert found(self.judge({}, graves=collected(25, {B: 1}))) == [Check.READ_YOUR_WRITES], "another event"
 
     def test_losses_of_one_key_and_of_all_count_together(self) -> None:
         assert found(self.judge({}, losses_us=[20], key_losses_us={KEY: [3]})) == []
@@ -157,42 +158,42 @@ class TestMonotonicReads:
 
     def test_a_read_of_all_replicas_includes_everything_read_before(self) -> None:
         assert self.judge({A: 1}, {A: 1, B: 3}) == []
-        assert self.judge({A: 1}, {B: 3}) == ["S-MR"]
+        assert self.judge({A: 1}, {B: 3}) == [Check.MONOTONIC_READS]
 
     def test_a_smaller_read_may_miss_a_write_that_is_on_only_one_replica(self) -> None:
         assert self.judge({A: 1}, {}, r=2) == []
 
     def test_a_read_includes_writes_acknowledged_by_an_overlapping_quorum(self) -> None:
-        assert self.judge({A: 1}, {}, r=2, acked=True) == ["S-MR"]
+        assert self.judge({A: 1}, {}, r=2, acked=True) == [Check.MONOTONIC_READS]
         assert self.judge({A: 1}, {}, r=1, acked=True) == []
         assert self.judge({B: 1}, {}, r=2, acked=True) == [], "the first read did not know it"
 
     def test_an_acknowledged_write_is_found_behind_an_unacknowledged_one(self) -> None:
-        assert self.judge({A: 9}, {}, r=2, acked=True) == ["S-MR"]
+        assert self.judge({A: 9}, {}, r=2, acked=True) == [Check.MONOTONIC_READS]
 
     @pytest.mark.parametrize("loss_us", [20, 22, 30, 42])
     def test_a_power_loss_excuses_missing_unacknowledged_writes(self, loss_us: int) -> None:
         assert self.judge({A: 1}, {}, unsynced_losses_us=[loss_us]) == []
-        assert self.judge({A: 1}, {}, unsynced_losses_us=[loss_us], acked=True) == ["S-MR"]
+        assert self.judge({A: 1}, {}, unsynced_losses_us=[loss_us], acked=True) == [Check.MONOTONIC_READS]
 
     def test_writes_that_were_unacknowledged_or_in_flight_during_a_loss_are_not_required(self) -> None:
         late = put(b"one", 38, {A: 1}, session=2)
         assert found(judge([late], [read(20, {A: 1}), read(40, {})], ONE)) == []
-        assert self.judge({A: 1}, {}, r=2, acked=True, losses_us=[9]) == ["S-MR"]
+        assert self.judge({A: 1}, {}, r=2, acked=True, losses_us=[9]) == [Check.MONOTONIC_READS]
         assert self.judge({A: 1}, {}, r=2, acked=True, losses_us=[12]) == []
 
     def test_an_older_acknowledged_write_is_required_even_if_the_last_one_is_not(self) -> None:
         second = record({A: 2}, sibling(A, 2, b"two"))
         writes = [put(b"one", 10, {A: 1}, session=2), put(b"two", 38, {A: 2}, session=2)]
-        assert found(judge(writes, [read(20, {A: 2}), read(40, {})], ONE, second)) == ["S-MR"]
+        assert found(judge(writes, [read(20, {A: 2}), read(40, {})], ONE, second)) == [Check.MONOTONIC_READS]
 
     def test_a_collected_write_need_not_be_seen(self) -> None:
         assert self.judge({A: 1}, {}, graves=collected(30, {A: 1})) == []
-        assert self.judge({A: 1}, {}, graves=collected(50, {A: 1})) == ["S-MR"]
+        assert self.judge({A: 1}, {}, graves=collected(50, {A: 1})) == [Check.MONOTONIC_READS]
 
     def test_losses_before_the_first_read_began_excuse_nothing(self) -> None:
-        assert self.judge({A: 1}, {}, unsynced_losses_us=[19]) == ["S-MR"]
-        assert self.judge({A: 1}, {}, losses_us=[19]) == ["S-MR"]
+        assert self.judge({A: 1}, {}, unsynced_losses_us=[19]) == [Check.MONOTONIC_READS]
+        assert self.judge({A: 1}, {}, losses_us=[19]) == [Check.MONOTONIC_READS]
 
     def test_a_legitimate_loss_excuses_both(self) -> None:
         assert self.judge({A: 1}, {}, losses_us=[30], acked=True) == []
@@ -200,7 +201,7 @@ class TestMonotonicReads:
 
     def test_while_the_members_change_only_quorums_are_promised(self) -> None:
         assert self.judge({A: 1}, {}, quorum_min=2) == []
-        assert self.judge({A: 1}, {}, quorum_min=2, acked=True) == ["S-MR"]
+        assert self.judge({A: 1}, {}, quorum_min=2, acked=True) == [Check.MONOTONIC_READS]
 
     def test_reads_of_two_sessions_and_sloppy_reads_are_not_compared(self) -> None:
         reads = [read(20, {A: 1}), read(40, {}, r=3, session=2)]
@@ -210,7 +211,7 @@ class TestMonotonicReads:
 
 
 class TestCausality:
-    CASES = [("put", "S-MW"), ("read", "S-WFR")]
+    CASES = [("put", Check.MONOTONIC_WRITES), ("read", Check.WRITES_FOLLOW_READS)]
 
     def writes(self, source: Source) -> list[WriteEntry]:
         return [put(b"one", 10, {A: 1}, w=1), put(b"two", 20, None, context={A: 1}, source=source)]
@@ -242,27 +243,29 @@ class TestCausality:
         writes = [*self.writes("put"), put(b"three", 30, {B: 2})]
         again = record({A: 2}, sibling(A, 2, b"one"))
         assert found(judge(writes, [], ONE, again, TWO)) == []
-        assert found(judge(self.writes("put"), [read(40, {B: 1})], ONE, again, TWO)) == ["S-MW"]
+        assert found(judge(self.writes("put"), [read(40, {B: 1})], ONE, again, TWO)) == [Check.MONOTONIC_WRITES]
 
     def test_a_replaced_value_of_the_same_actor_is_not_shown(self) -> None:
         second = record({A: 2}, sibling(A, 2, b"two"))
         writes = [put(b"one", 10, {A: 1}), put(b"two", 20, {A: 2}, context={A: 1}, source="put")]
         both = ((A, 1, b"one"), (A, 2, b"two"))
-        assert found(judge(writes, [read(40, {A: 2}, *both)], ONE, second)) == ["S-MW"]
+        assert found(judge(writes, [read(40, {A: 2}, *both)], ONE, second)) == [Check.MONOTONIC_WRITES]
 
     def test_the_causal_past_of_an_actors_earlier_writes_is_required_too(self) -> None:
         stored = (ONE, TWO, record({A: 1, B: 2}, sibling(B, 2, b"three")))
         writes = [*self.writes("put"), put(b"three", 30)]
-        assert found(judge(writes, [read(40, {B: 2}, (B, 2, b"three"))], *stored)) == ["S-MW"]
+        assert found(judge(writes, [read(40, {B: 2}, (B, 2, b"three"))], *stored)) == [Check.MONOTONIC_WRITES]
         assert found(judge(writes, [read(40, {A: 1, B: 2}, (B, 2, b"three"))], *stored)) == []
 
     def test_no_loss_excuses_an_incomplete_causal_past(self) -> None:
-        assert found(judge(self.writes("put"), [read(40, {B: 1})], ONE, TWO, losses_us=[30])) == ["S-MW"]
+        assert found(judge(self.writes("put"), [read(40, {B: 1})], ONE, TWO, losses_us=[30])) == [
+            Check.MONOTONIC_WRITES
+        ]
 
     def test_a_record_without_the_write_need_not_include_its_causal_past(self) -> None:
         findings = judge(self.writes("put"), [read(40, {A: 1}, (A, 1, b"one")), read(50, {})], ONE, TWO)
         assert found(findings) == []
-        assert findings.pairs["S-MW"] == 0
+        assert findings.pairs[Check.MONOTONIC_WRITES] == 0
 
     def test_a_write_without_a_context_has_no_causal_past(self) -> None:
         assert found(judge([put(b"two", 20)], [read(40, {B: 1})], TWO)) == []
@@ -281,21 +284,26 @@ def by_definition(history: History, observer: Observer) -> set[tuple[str, int]]:
         for write, ack, dot in acked:
             must = write.w + later.r > N and ack.completed_us < later.invoked_us and not covers(later.clock, dot)
             if must and write.session == later.session:
-                bad.add(("S-RYW", later.invoked_us))
+                bad.add((Check.READ_YOUR_WRITES, later.invoked_us))
             for earlier in history.reads:
                 follows = earlier.session == later.session and earlier.completed_us < later.invoked_us
                 if must and follows and covers(earlier.clock, dot):
-                    bad.add(("S-MR", later.invoked_us))
+                    bad.add((Check.MONOTONIC_READS, later.invoked_us))
         for earlier in history.reads:
             follows = earlier.session == later.session and earlier.completed_us < later.invoked_us
             if follows and later.r == N and join(later.clock, earlier.clock) != later.clock:
-                bad.add(("S-MR", later.invoked_us))
+                bad.add((Check.MONOTONIC_READS, later.invoked_us))
         for write in history.writes:
             for dot in observer.dots_of(write):
                 if write.context and covers(later.clock, dot):
                     torn = any(not covers(later.clock, old) for old in write.context.items())
                     if torn or any(covers(write.context, shown.dot) for shown in later.siblings):
-                        bad.add(("S-MW" if write.context_source == "put" else "S-WFR", later.invoked_us))
+                        bad.add(
+                            (
+                                Check.MONOTONIC_WRITES if write.context_source == "put" else Check.WRITES_FOLLOW_READS,
+                                later.invoked_us,
+                            )
+                        )
     return bad
 
 

@@ -9,13 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.base.errors import CallerError
-from quorate_testing.sim.history import Violation
-from quorate_testing.sim.options import Outcome, SimOptions
-from quorate_testing.sim.replay import names_of, ranges_of
-from quorate_testing.sim.shrink import RUNS_MAX, SECONDS_MIN, Shrinker
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.history import Violation
+from quorate_testing.sim.base.options import Outcome, SimOptions
+from quorate_testing.sim.runner.replay import names_of, ranges_of
+from quorate_testing.sim.runner.shrink import RUNS_MAX, SECONDS_MIN, Shrinker
 
-BUG = Violation("D", "a write is lost")
-OTHER = Violation("C", "replicas differ")
+BUG = Violation(Check.LOST_WRITE, "a write is lost")
+OTHER = Violation(Check.CONVERGENCE, "replicas differ")
 
 
 class World:

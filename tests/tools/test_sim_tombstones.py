@@ -5,10 +5,11 @@ from __future__ import annotations
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling, VersionVector, encode_record
 from quorate.storage.envelope import digest_of, pack
-from quorate_testing.sim.checkers import check_answers, check_listings, check_no_loss, check_quorum_reads
-from quorate_testing.sim.graves import Graves, dead_since_ms
-from quorate_testing.sim.history import Ack, History, ListEntry, ReadEntry, Violation, WriteEntry
-from quorate_testing.sim.observer import Observer
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.history import Ack, History, ListEntry, ReadEntry, Violation, WriteEntry
+from quorate_testing.sim.checks.checkers import check_answers, check_listings, check_no_loss, check_quorum_reads
+from quorate_testing.sim.observers.observer import Observer
+from quorate_testing.sim.observers.tombstones import Graves, dead_since_ms
 
 KEY = b"\x00\x01\x05cartsk"
 A, B = 1 << 48 | 7, 2 << 48 | 9
@@ -61,13 +62,13 @@ def test_identical_replicas_may_remove_a_tombstone_one_after_the_other() -> None
 def test_an_outdated_replica_forbids_a_removal() -> None:
     world = World()
     world.known[3] = {A: 1}
-    assert world.remove(1) == ["G"]
+    assert world.remove(1) == [Check.TOMBSTONES]
 
 
 def test_an_empty_replica_that_never_removed_anything_forbids_a_removal() -> None:
     world = World()
     world.known[3] = {}
-    assert world.remove(1) == ["G"]
+    assert world.remove(1) == [Check.TOMBSTONES]
 
 
 def test_a_replica_that_just_lost_its_disk_does_not_forbid_a_removal() -> None:
@@ -77,9 +78,9 @@ def test_a_replica_that_just_lost_its_disk_does_not_forbid_a_removal() -> None:
 
 
 def test_live_or_recently_deleted_values_may_not_be_removed() -> None:
-    assert World(horizon_ms=19).remove(1) == ["G"]
-    assert World().remove(1, Record({A: 2}, [value(A, 2, b"x")])) == ["G"]
-    assert World().remove(1, Record({A: 2}, [value(A, 2, b"x", expiry_ms=101)])) == ["G"]
+    assert World(horizon_ms=19).remove(1) == [Check.TOMBSTONES]
+    assert World().remove(1, Record({A: 2}, [value(A, 2, b"x")])) == [Check.TOMBSTONES]
+    assert World().remove(1, Record({A: 2}, [value(A, 2, b"x", expiry_ms=101)])) == [Check.TOMBSTONES]
     assert World().remove(1, Record({A: 2}, [value(A, 2, b"x", expiry_ms=99)])) == []
 
 
@@ -89,7 +90,7 @@ def test_a_dead_sibling_may_leave_a_record_without_any_proof() -> None:
     both = Record({A: 2, B: 1}, [tombstone(A, 2, 20), value(B, 1, b"y")])
     assert world.remove(1, both, Record(both.clock, both.siblings[1:])) == []
     assert world.graves.clocks == {}, "the clock is still there to tell"
-    assert world.remove(1, both, Record(both.clock, both.siblings[:1])) == ["G"], "that one lives"
+    assert world.remove(1, both, Record(both.clock, both.siblings[:1])) == [Check.TOMBSTONES], "that one lives"
 
 
 def test_a_value_replaced_by_a_collected_one_must_not_return() -> None:
@@ -99,7 +100,7 @@ def test_a_value_replaced_by_a_collected_one_must_not_return() -> None:
     world.graves.stored(1, KEY, Record({B: 1}, [value(B, 1, b"new")]))
     assert world.graves.violations == [], "the tombstone itself, and new values, may be stored"
     world.graves.stored(3, KEY, Record({A: 1}, [value(A, 1, b"old")]))
-    assert [violation.check for violation in world.graves.violations] == ["Z"]
+    assert [violation.check for violation in world.graves.violations] == [Check.RESURRECTION]
 
 
 def observed(*records: Record | None, graves: Graves | None = None) -> Observer:
@@ -160,24 +161,24 @@ def test_a_collected_value_does_not_count_as_lost() -> None:
     world = World()
     observer = observed(FIRST, DELETED, None, graves=world.graves)
     writes = [put(b"one", {A: 1}), delete(context={A: 1}, acked={A: 2})]
-    assert checks(check_no_loss(writes, NOTHING, observer, False)) == ["D", "D"]
+    assert checks(check_no_loss(writes, NOTHING, observer, False)) == [Check.LOST_WRITE, Check.LOST_WRITE]
     assert check_no_loss(writes, world.graves.with_collected(KEY, NOTHING), observer, False) == []
     other = [put(b"one", {A: 1})]
     whole = world.graves.with_collected(KEY, NOTHING)
-    assert checks(check_no_loss(other, whole, observer, False)) == ["D"], "nobody replaced it"
+    assert checks(check_no_loss(other, whole, observer, False)) == [Check.LOST_WRITE], "nobody replaced it"
 
 
 def test_a_read_need_not_include_values_collected_before_it_ended() -> None:
     world = World()
     observer = observed(FIRST, DELETED, None, graves=world.graves)
-    for ended_us, expected in ((1_500, []), (900, ["R"])):
+    for ended_us, expected in ((1_500, []), (900, [Check.STALE_READ])):
         history = History([delete(context={A: 1}, acked={A: 2})], [ReadEntry(KEY, 2, 100, ended_us, {}, [])])
         assert checks(check_quorum_reads(history, observer, 3, world.graves)) == expected
 
 
 def test_a_damaged_copy_excuses_reads_of_its_key_only() -> None:
     observer = observed(FIRST)
-    for lost, expected in ((KEY, []), (KEY + b"2", ["R"])):
+    for lost, expected in ((KEY, []), (KEY + b"2", [Check.STALE_READ])):
         history = History([put(b"one", {A: 1})], [ReadEntry(KEY, 2, 100, 110, {}, [])], key_losses_us={lost: [50]})
         assert checks(check_quorum_reads(history, observer, 3)) == expected
 
@@ -191,12 +192,12 @@ class TestAnswers:
         expiring = [value(A, 1, b"one", expiry_ms=50)]
         assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 1}, expiring, wall_ms=49)) == []
         assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 1}, expiring, wall_ms=0)) == [], "some clock jumped meanwhile"
-        assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 1}, expiring, wall_ms=50)) == ["Z"]
+        assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 1}, expiring, wall_ms=50)) == [Check.RESURRECTION]
 
     def test_returning_a_value_beside_the_delete_that_removed_it_is_reported(self) -> None:
         gone = delete(context={A: 1}, acked={A: 2})
         assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 1}, FIRST.siblings), gone) == [], "it does not know the delete"
-        assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 2}, FIRST.siblings), gone) == ["Z"]
+        assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 2}, FIRST.siblings), gone) == [Check.RESURRECTION]
         blind = delete(context={}, acked={A: 2})
         assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 2}, FIRST.siblings), blind) == [], "concurrent: both stay"
 
@@ -209,15 +210,15 @@ class TestListings:
 
     def test_an_existing_key_must_be_listed(self) -> None:
         assert self.judge([b"k"], put(b"one", {A: 1})) == []
-        assert self.judge([], put(b"one", {A: 1})) == ["L"]
+        assert self.judge([], put(b"one", {A: 1})) == [Check.LISTING]
         assert self.judge([], put(b"one", {A: 1}), begun_us=3) == [], "it was not acknowledged yet"
 
     def test_a_deleted_key_must_not_be_listed(self) -> None:
         writes = (put(b"one", {A: 1}), delete(context={A: 1}, acked={A: 2}))
         assert self.judge([], *writes) == []
-        assert self.judge([b"k"], *writes) == ["L"]
+        assert self.judge([b"k"], *writes) == [Check.LISTING]
         assert self.judge([b"k"], *writes, begun_us=12) == [], "it was being deleted"
         assert self.judge([b"k"], writes[0], delete(context={}, acked={A: 2})) == [], "concurrent: the value stays"
 
     def test_a_key_that_was_never_written_must_not_be_listed(self) -> None:
-        assert self.judge([b"other"], put(b"one", {A: 1})) == ["L", "L"]
+        assert self.judge([b"other"], put(b"one", {A: 1})) == [Check.LISTING, Check.LISTING]

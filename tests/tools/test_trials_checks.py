@@ -11,10 +11,10 @@ import pytest
 
 from quorate.adapters.runtime.system import SystemClock
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
-from quorate_testing.sim.history import Ack, WriteEntry
-from quorate_testing.sim.observer import Observer
+from quorate_testing.sim.base.history import Ack, WriteEntry
+from quorate_testing.sim.observers.observer import Observer
 from quorate_testing.trials.clocks import OffsetClock, set_offset
-from quorate_testing.trials.judgement import NEVER_STORED, candidates_of, check_store, make_history
+from quorate_testing.trials.verdict import NEVER_STORED, candidates_of, check_store, make_history
 from quorate_testing.trials.workload import Answer, stored_operation
 
 A, B = 1 << 48 | 1, 2 << 48 | 1

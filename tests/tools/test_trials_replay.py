@@ -1,4 +1,4 @@
-"""The replay of side files: dots, and the checks W, hint and store on histories that are good and bad."""
+"""The replay of side files: dots, and the checks write-quorum, hint and store, on good and bad histories."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from quorate.dynamo.store.hint import Hint, hint_key, pack_hint
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.storage.envelope import digest_of, pack
-from quorate_testing.sim.history import Ack, WriteEntry
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.history import Ack, WriteEntry
 from quorate_testing.trials.recording import RecordingEngine
 from quorate_testing.trials.replay import Replay
 from quorate_testing.trials.workload import now_us
@@ -87,7 +88,7 @@ def test_dots_and_contents_are_learnt(disks: Disks) -> None:
 def test_an_acknowledgement_needs_w_nodes(disks: Disks) -> None:
     disks.store(1)
     assert checks(disks.replay(acked(1))) == []
-    assert checks(disks.replay(acked(2))) == ["W"]
+    assert checks(disks.replay(acked(2))) == [Check.WRITE_QUORUM]
 
 
 def test_what_comes_after_the_acknowledgement_does_not_count_for_it(disks: Disks) -> None:
@@ -96,26 +97,26 @@ def test_what_comes_after_the_acknowledgement_does_not_count_for_it(disks: Disks
     while now_us() <= write.acks[0].completed_us:
         pass
     disks.store(2)
-    assert checks(disks.replay(write)) == ["W"]
+    assert checks(disks.replay(write)) == [Check.WRITE_QUORUM]
 
 
 def test_a_hint_counts_for_a_sloppy_write_only(disks: Disks) -> None:
     disks.store(1)
     disks.hint(3, home=2)
     assert checks(disks.replay(acked(2, strict=False))) == []
-    assert checks(disks.replay(acked(2, strict=True))) == ["W"]
+    assert checks(disks.replay(acked(2, strict=True))) == [Check.WRITE_QUORUM]
 
 
 def test_two_workers_of_one_host_count_once(disks: Disks) -> None:
     disks.store(1)
     disks.hint(3, home=2)
-    assert checks(disks.replay(acked(2, strict=False), hosts={1: "a", 2: "b", 3: "a"})) == ["W"]
+    assert checks(disks.replay(acked(2, strict=False), hosts={1: "a", 2: "b", 3: "a"})) == [Check.WRITE_QUORUM]
 
 
 def test_a_record_on_a_node_that_is_no_replica_does_not_count(disks: Disks) -> None:
     disks.store(1)
     disks.store(3)
-    assert checks(disks.replay(acked(2, strict=False))) == ["W"]
+    assert checks(disks.replay(acked(2, strict=False))) == [Check.WRITE_QUORUM]
 
 
 def test_a_hint_may_go_when_its_home_has_it(disks: Disks) -> None:

@@ -1,4 +1,4 @@
-"""The tasks for the tests of `sim/workers.py`. They have their own module, which new processes load quickly."""
+"""The tasks for the tests of `sim/runner/workers.py`. They have their own module, which new processes load quickly."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from quorate.dynamo.gossip.gossip import Gossip, GossipMessage, MemberFacts, RingRank
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.random_streams import SeededRng
 
 RING = (0, 1)
 

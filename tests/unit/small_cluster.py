@@ -33,7 +33,7 @@ from quorate.node.node import Node
 from quorate.storage.envelope import unpack
 from quorate.values.requests import PutRequest
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
-from quorate_testing.sim.cluster import table_with
+from quorate_testing.sim.cluster.cluster import table_with
 from tests.unit.small_machine import DictEngine, Ports, World
 
 _wire = msgspec.msgpack.Encoder()

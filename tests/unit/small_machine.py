@@ -12,9 +12,9 @@ from math import ceil
 from quorate.adapters.storage.memory import FRESH, CopiedPin, MemoryEngine
 from quorate.base.errors import StorageError
 from quorate.base.ports import OpenReport, Space, Witness, WriteOperation
-from quorate_testing.sim.clocks import WALL_START_MS, MachineClock
-from quorate_testing.sim.loop import Callback, Process, Timer, VirtualLoop
-from quorate_testing.sim.slow_reads import SlowReads
+from quorate_testing.sim.base.loop import Callback, Process, Timer, VirtualLoop
+from quorate_testing.sim.machine.clocks import WALL_START_MS, MachineClock
+from quorate_testing.sim.machine.slow_reads import SlowReads
 
 START_MS = 1_800_000_000_000
 """The wall clock when a test begins."""

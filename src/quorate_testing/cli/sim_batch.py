@@ -20,12 +20,13 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from quorate.cli.exit_codes import ERROR, INTERRUPTED, OK
 from quorate.cli.output.tables import show_table
-from quorate_testing.cli.sim_story import VIOLATIONS_SHOWN, show_outcome
-from quorate_testing.sim.batch import Difference, run_batch, run_twice
-from quorate_testing.sim.coverage import EXPECTED, LONG_BATCH_RUNS
+from quorate_testing.cli.sim_single_run import VIOLATIONS_SHOWN, show_outcome
+from quorate_testing.sim.base.check_names import check_name
+from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.mixed.features import FEATURES, pair
-from quorate_testing.sim.options import Outcome, SimOptions
-from quorate_testing.sim.summary import Count, Summary, versions
+from quorate_testing.sim.runner.batch import Difference, run_batch, run_twice
+from quorate_testing.sim.runner.coverage import EXPECTED, LONG_BATCH_RUNS
+from quorate_testing.sim.runner.summary import Count, Summary, versions
 
 SEEDS_SHOWN = 10
 """Of those that were idle."""
@@ -171,7 +172,7 @@ def _show_doubts(summary: Summary) -> None:
 
 def _show_verdict(summary: Summary) -> None:
     if summary.violations:
-        counted = ", ".join(f"{check} {times}" for check, times in sorted(summary.violations.items()))
+        counted = ", ".join(f"{check_name(check)} {times}" for check, times in sorted(summary.violations.items()))
         click.echo(f"violations by check: {counted}")
         for failed in summary.failed[:VIOLATIONS_SHOWN] if summary.runs > 1 else ():
             click.echo(f"  make it smaller: {failed.replay.replace(' --trace', ' --shrink')}")

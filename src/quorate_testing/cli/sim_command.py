@@ -1,7 +1,7 @@
 """`quorate sim`: deterministic simulation of whole clusters, many seeds at a time.
 
 A failing seed is reported at once with the command that replays it. Progress goes to stderr, results to stdout.
-What a batch prints is in `sim_batch.py`, how one run is told in `sim_story.py`.
+What a batch prints is in `sim_batch.py`, how one run is told in `sim_single_run.py`.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.cli.common.options import Duration
 from quorate.cli.output.tables import show_table
 from quorate_testing.cli.sim_batch import simulate
-from quorate_testing.cli.sim_story import shrink_and_tell, tell
-from quorate_testing.sim.element_client import CLIENTS_MAX
-from quorate_testing.sim.faults.kinds import ALL_KINDS, KINDS, SETS
+from quorate_testing.cli.sim_single_run import shrink_and_tell, tell
+from quorate_testing.sim.base.check_names import check_name
+from quorate_testing.sim.base.fault_kinds import ALL_KINDS, KINDS, SETS
+from quorate_testing.sim.base.options import ELEMENT_CLIENTS_MAX, SimOptions
 from quorate_testing.sim.mixed import features as mixed
 from quorate_testing.sim.mutants.registry import ALIASES, mutants
-from quorate_testing.sim.options import SimOptions
-from quorate_testing.sim.replay import names_of
-from quorate_testing.sim.shrink import RUNS_MAX as SHRINK_RUNS_DEFAULT
+from quorate_testing.sim.runner.replay import names_of
+from quorate_testing.sim.runner.shrink import RUNS_MAX as SHRINK_RUNS_DEFAULT
+from quorate_testing.sim.runner.transcript import SUBJECTS
 from quorate_testing.sim.transactions import features as transactions
-from quorate_testing.sim.transcript import SUBJECTS
 
 RUNS_MAX = 1_000_000
 SEEDS_RANGE = 1 << 32
@@ -79,7 +79,7 @@ def _mutant(_context: click.Context, _parameter: click.Parameter, name: str) -> 
 
 def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: bool) -> None:
     if wanted:
-        rows = [(one.name, one.bug, ", ".join(one.checks)) for one in mutants().values()]
+        rows = [(one.name, one.bug, ", ".join(map(check_name, one.checks))) for one in mutants().values()]
         show_table(("mutant", "bug", "checks that see it"), rows)
         context.exit()
 
@@ -115,7 +115,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
 @click.option("--nodes", type=click.IntRange(1, 50), help="By default each seed chooses.")
 @click.option("--regions", type=click.IntRange(1, 3), help="By default each seed chooses.")
 @click.option("--clients", type=click.IntRange(1, 100), help="By default each seed chooses.")
-@click.option("--cell-clients", type=click.IntRange(1, CLIENTS_MAX), help="More, for counters and sets.")
+@click.option("--cell-clients", type=click.IntRange(1, ELEMENT_CLIENTS_MAX), help="More, for counters and sets.")
 @click.option(
     "--register-clients", type=click.IntRange(0, 100), default=0, help="More, for a bucket without conflicts."
 )

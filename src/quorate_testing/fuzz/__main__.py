@@ -20,7 +20,7 @@ from rich.console import Console
 
 from quorate._platform import peak_memory_bytes
 from quorate_testing.fuzz.dynamodb_bodies import DynamoDbBodies
-from quorate_testing.fuzz.faults import Fault, Faults
+from quorate_testing.fuzz.findings import Fault, Faults
 from quorate_testing.fuzz.hostile_peer import HostilePeer
 from quorate_testing.fuzz.http_port import HttpPort
 from quorate_testing.fuzz.lua_boundary import LuaBoundary

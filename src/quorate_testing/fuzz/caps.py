@@ -8,7 +8,7 @@ from time import thread_time
 from quorate._platform import peak_memory_bytes
 from quorate.base.limits import MIB
 from quorate.base.ports import Cancellable, Scheduler
-from quorate_testing.fuzz.faults import Faults
+from quorate_testing.fuzz.findings import Faults
 
 
 class Caps:

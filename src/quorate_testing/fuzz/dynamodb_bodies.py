@@ -16,9 +16,9 @@ from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.storage import encode
 from quorate_testing.fuzz.caps import Caps
-from quorate_testing.fuzz.faults import Faults
-from quorate_testing.fuzz.world import World
-from quorate_testing.sim.random_streams import Streams
+from quorate_testing.fuzz.cluster import World
+from quorate_testing.fuzz.findings import Faults
+from quorate_testing.sim.base.random_streams import Streams
 
 ITERATION_MS: Final = 1_500
 GROWTH_MIB: Final = 768

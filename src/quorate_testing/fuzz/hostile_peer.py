@@ -22,11 +22,11 @@ from quorate.dynamo.requests import GetRequest
 from quorate.net.messages import PeerMessage
 from quorate.node.messages import CODEC
 from quorate.values.requests import PutRequest
-from quorate_testing.fuzz.faults import Faults
+from quorate_testing.fuzz.cluster import World
+from quorate_testing.fuzz.findings import Faults
 from quorate_testing.fuzz.peer_values import BELIEVED, PeerValues
 from quorate_testing.fuzz.typed_values import TypedValues
-from quorate_testing.fuzz.world import World
-from quorate_testing.sim.random_streams import Streams
+from quorate_testing.sim.base.random_streams import Streams
 
 SEEN_MAX: Final = 400
 """Honest messages that are remembered, to be changed and sent again."""

@@ -9,11 +9,11 @@ import uvloop
 
 from quorate.api.http.routes import ROUTES
 from quorate.api.http_server import HttpServer
-from quorate_testing.fuzz.faults import Faults
+from quorate_testing.fuzz.cluster import World
+from quorate_testing.fuzz.findings import Faults
 from quorate_testing.fuzz.resp_port import NODES
 from quorate_testing.fuzz.sockets import Socket
-from quorate_testing.fuzz.world import World
-from quorate_testing.sim.random_streams import Streams
+from quorate_testing.sim.base.random_streams import Streams
 
 CONNECTION_REQUESTS: Final = 30
 HEALTH_INTERVAL: Final = 5_000

@@ -13,9 +13,9 @@ from quorate.base import limits, steps
 from quorate.base.errors import CallerError
 from quorate.base.limits import KIB
 from quorate_testing.fuzz.caps import Caps
-from quorate_testing.fuzz.faults import Faults
-from quorate_testing.sim.loop import Process, VirtualLoop
-from quorate_testing.sim.random_streams import Streams
+from quorate_testing.fuzz.findings import Faults
+from quorate_testing.sim.base.loop import Process, VirtualLoop
+from quorate_testing.sim.base.random_streams import Streams
 
 ITERATION_MS: Final = 4 * limits.SCRIPT_LOAD_MS_MAX
 GROWTH_MIB: Final = 256

@@ -15,9 +15,9 @@ from quorate.dynamo.versions.actor import make_actor
 from quorate.metadata.contents import of_value, to_value
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.storage.envelope import digest_of
+from quorate_testing.fuzz.cluster import World
 from quorate_testing.fuzz.typed_values import NOTHING
-from quorate_testing.fuzz.world import World
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.random_streams import SeededRng
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _plain: Final = msgspec.msgpack.Decoder().decode

@@ -7,10 +7,10 @@ from typing import Final
 from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.api.resp.commands.refused import REASONS
 from quorate.api.resp.server import RespServer
-from quorate_testing.fuzz.faults import Faults
+from quorate_testing.fuzz.cluster import World
+from quorate_testing.fuzz.findings import Faults
 from quorate_testing.fuzz.sockets import Socket
-from quorate_testing.fuzz.world import World
-from quorate_testing.sim.random_streams import Streams
+from quorate_testing.sim.base.random_streams import Streams
 
 PASSWORD: Final = "correct horse"
 CONNECTION_COMMANDS: Final = 40

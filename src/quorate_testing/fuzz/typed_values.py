@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from msgspec import inspect
 
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.random_streams import SeededRng
 
 BEYOND: Final = 0.02
 """How often a value lies outside of its range, or has another type."""

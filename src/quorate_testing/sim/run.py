@@ -22,33 +22,35 @@ from quorate.dynamo.versions.record import VersionVector
 from quorate.interface.store import Admin
 from quorate.metadata.placement.regions import regions_of
 from quorate.node.common.parts.cross_region import FAR_TIMEOUT_MS
-from quorate_testing.sim.availability import Availability
+from quorate_testing.sim.base.buckets import BUCKET_CHANGING, BUCKET_EXPIRING, BUCKET_REGISTERS
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_kinds import MEMBERSHIP, ONE_DOWN, PROPERTIES
+from quorate_testing.sim.base.history import Violation
+from quorate_testing.sim.base.loop import VirtualLoop
+from quorate_testing.sim.base.options import Outcome, SimOptions
+from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.base.trace import Trace
 from quorate_testing.sim.bucket_generations.run import BucketSimulation
-from quorate_testing.sim.changes import Changes
-from quorate_testing.sim.cluster import Cluster, Machine, add_counts
-from quorate_testing.sim.days import AROUND_MS
-from quorate_testing.sim.faults.kinds import MEMBERSHIP, ONE_DOWN, PROPERTIES
+from quorate_testing.sim.checks.availability import Availability
+from quorate_testing.sim.checks.fencing import FenceCheck
+from quorate_testing.sim.checks.placement import check_copies, check_placement
+from quorate_testing.sim.checks.ring_changes import check_quorums
+from quorate_testing.sim.cluster.cluster import Cluster, Machine, add_counts
+from quorate_testing.sim.cluster.swarm import COLLECT_QUIET_MS, SWEEP_INTERVAL_MS, choose
+from quorate_testing.sim.faults.bucket_settings import Tuning
+from quorate_testing.sim.faults.days import AROUND_MS
+from quorate_testing.sim.faults.membership import Changes
 from quorate_testing.sim.faults.schedule import Faults
-from quorate_testing.sim.fence_check import FenceCheck
-from quorate_testing.sim.history import Violation
-from quorate_testing.sim.judgement import Judge
-from quorate_testing.sim.loop import VirtualLoop
+from quorate_testing.sim.machine.pages import paging
+from quorate_testing.sim.machine.slow_reads import has_slow_reads
 from quorate_testing.sim.mixed.run import MixedSimulation
 from quorate_testing.sim.mutants.registry import planted
-from quorate_testing.sim.observer import Observer
-from quorate_testing.sim.options import Outcome, SimOptions
-from quorate_testing.sim.pages import paging
-from quorate_testing.sim.placement_check import check_copies, check_placement
-from quorate_testing.sim.quorums import check_quorums
-from quorate_testing.sim.random_streams import Streams
-from quorate_testing.sim.register_client import BUCKET_REGISTERS
-from quorate_testing.sim.slow_reads import has_slow_reads
-from quorate_testing.sim.swarm import COLLECT_QUIET_MS, SWEEP_INTERVAL_MS, choose
+from quorate_testing.sim.observers.observer import Observer
+from quorate_testing.sim.storage.dispatcher import Keyspace
+from quorate_testing.sim.storage.verdict import Judge
+from quorate_testing.sim.storage.workload import Workload
 from quorate_testing.sim.tables.run import TableSimulation
-from quorate_testing.sim.trace import Trace
 from quorate_testing.sim.transactions.run import TransactionSimulation
-from quorate_testing.sim.tuning import Tuning
-from quorate_testing.sim.workload import BUCKET_CHANGING, BUCKET_EXPIRING, Workload
 
 __all__ = ["Outcome", "SimOptions", "Simulation", "run"]
 
@@ -127,23 +129,7 @@ class Simulation:
         self.observer = Observer()
         self.cluster = self._make_cluster(streams)
         availability = Availability(self.cluster) if set(options.faults) <= {ONE_DOWN} else None
-        self.workload = Workload(
-            self.cluster,
-            streams,
-            self.trace,
-            clients=choices.clients,
-            keys=options.keys,
-            cold_keys=options.cold_keys,
-            strict_buckets=choices.strict_buckets,
-            availability=availability,
-            skewed=choices.skewed,
-            large_values=choices.large_values,
-            all_replicas=choices.all_replicas,
-            cell_clients=choices.cell_clients,
-            register_clients=choices.register_clients,
-            changing=choices.changing,
-            every_region=choices.every_region,
-        )
+        self.workload = self._make_workload(streams, availability)
         self.faults = Faults(self.cluster, self.workload, streams, self.trace, options.faults, options.skipped)
         self.changes = Changes(self.cluster, self.faults, streams)
         self.tuning = Tuning(self.cluster, self.faults, streams, choices.register_clients > 0)
@@ -156,6 +142,29 @@ class Simulation:
         self.fence_check = FenceCheck(self.cluster)
         self._regions = regions_of(self.cluster.ring)
         self._make_hooks()
+
+    def _make_workload(self, streams: Streams, availability: Availability | None) -> Workload:
+        choices = self.choices
+        keyspace = Keyspace(
+            keys=self.options.keys,
+            cold_keys=self.options.cold_keys,
+            skewed=choices.skewed,
+            large_values=choices.large_values,
+            strict_buckets=choices.strict_buckets,
+            changing=choices.changing,
+            every_region=choices.every_region,
+        )
+        return Workload(
+            self.cluster,
+            streams,
+            self.trace,
+            keyspace,
+            availability,
+            clients=choices.clients,
+            ttl_clients=choices.all_replicas,
+            cell_clients=choices.cell_clients,
+            register_clients=choices.register_clients,
+        )
 
     def _make_cluster(self, streams: Streams) -> Cluster:
         choices, options = self.choices, self.options
@@ -280,17 +289,17 @@ class Simulation:
             message = f"stores stay empty or fenced (member: partitions): {self.cluster.bootstrap()}"
             self._violated("heal", message)
         if not self.wait_until(self.judge.alike, REPAIR_LIMIT_MS, REPAIR_STEP_MS):
-            self._violated("C", f"replicas differ, and nothing repairs them: {self.judge.unlike()}")
+            self._violated(Check.CONVERGENCE, f"replicas differ, and nothing repairs them: {self.judge.unlike()}")
         if not self.wait_until(self._all_vote, VOTES_LIMIT_MS, REPAIR_STEP_MS):
             self._violated("heal", "some replicas of keys without conflicts abstain for ever")
         if self.planning and not self.wait_until(lambda: not self.judge.strays(), CLEAR_LIMIT_MS, REPAIR_STEP_MS):
-            self._violated("C", f"what is kept no more is not cleared out: {self.judge.strays()[:5]}")
+            self._violated(Check.CONVERGENCE, f"what is kept no more is not cleared out: {self.judge.strays()[:5]}")
         if self.choices.next_day:
             self._sleep_over()
         self._read_registers()
         self._converge()
         if not self.wait_until(self.judge.trees_ready, TREES_LIMIT_MS):
-            self._violated("T", "not all hash trees are ready although the cluster is whole")
+            self._violated(Check.HASH_TREES, "not all hash trees are ready although the cluster is whole")
         self.judge.judge()
 
     def _load(self) -> None:
@@ -406,7 +415,7 @@ class Simulation:
         self.advance(2 * SWEEP_INTERVAL_MS + COLLECT_QUIET_MS)
         self.cluster.pass_days(grace_ms)
         if not self.wait_until(lambda: not self.judge.dead(), COLLECTION_LIMIT_MS, REPAIR_STEP_MS):
-            self._violated("G", f"never collected: {self.judge.dead()}")
+            self._violated(Check.TOMBSTONES, f"never collected: {self.judge.dead()}")
 
     def _all_vote(self) -> bool:
         """On every key without conflicts, each replica?"""

@@ -22,6 +22,7 @@ import msgspec
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
+from quorate_testing.sim.base.check_names import check_name
 from quorate_testing.trials.run import CYCLES_DEFAULT, CYCLES_MAX, TRIALS, Options, Report, Say, run_trial
 from quorate_testing.trials.workload import CLIENTS_DEFAULT
 
@@ -113,7 +114,7 @@ def _show(out: Console, report: Report) -> None:
     for reason in report.skipped:
         out.print(f"  skipped: {reason}", markup=False)
     for violation in report.violations[:VIOLATIONS_SHOWN]:
-        out.print(f"  {violation.check}: {violation.message}", markup=False)
+        out.print(f"  {check_name(violation.check)}: {violation.message}", markup=False)
     if len(report.violations) > VIOLATIONS_SHOWN:
         out.print(f"  … and {len(report.violations) - VIOLATIONS_SHOWN} more", markup=False)
     if report.folder:

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorate.base.errors import QuorateError
+from quorate_testing.trials.admin_client import ask
 from quorate_testing.trials.cluster import RealCluster, RealNode, TrialError
-from quorate_testing.trials.link import ask
 
 HINTS_LIMIT_S: Final = 120.0
 REPAIR_LIMIT_S: Final = 180.0

@@ -21,8 +21,9 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from quorate_testing.sim.history import Violation
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.history import Violation
+from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.trials import healing
 from quorate_testing.trials.clocks import set_offset
 from quorate_testing.trials.cluster import RealCluster, RealNode, TrialError
@@ -294,7 +295,7 @@ async def _carry_on(scene: Scene, fault: str) -> None:
         if time.monotonic() > deadline:
             done = scene.workload.acknowledged - before
             message = f"{fault}, and {done} writes were acknowledged in {CARRY_ON_LIMIT_S:g} s"
-            scene.violations.append(Violation("A", message))
+            scene.violations.append(Violation(Check.AVAILABILITY, message))
             return
         await scene.load(LOOK_INTERVAL_S, LOOK_INTERVAL_S)
 

@@ -1,9 +1,9 @@
 """What a real node hands to its disk, written down beside it, so that it can be judged as a simulated one is.
 
-The checkers need the dots of every write, which the simulator reads off its disks (`sim/observer.py`). Here a wrapper
-stands between the production node and its production engine. Before each batch goes to the engine it is appended to a
-side file, and after the engine has returned a mark is appended. Each append is one `write` to a file that the operating
-system holds, so a killed process loses none of it but perhaps a part of its last one.
+The checkers need the dots of every write, which the simulator reads off its disks (`sim/observers/observer.py`). Here a
+wrapper stands between the production node and its production engine. Before each batch goes to the engine it is
+appended to a side file, and after the engine has returned a mark is appended. Each append is one `write` to a file that
+the operating system holds, so a killed process loses none of it but perhaps a part of its last one.
 
 Invariants:
 - a side file holds every change of DATA and HINTS that the engine may hold, in the order in which they were made;

@@ -1,8 +1,8 @@
 """Clients of a bucket without conflicts on a real cluster, whose keys must be linearizable (check "register").
 
-They are the simulator's (`sim/register_client.py`), and so is the judgement of their histories. This module sends their
-requests with the client library, which retries by its own policy, and turns the replies into the results that the
-clients expect. Times are µs since the load began, on CLOCK_MONOTONIC.
+They are the simulator's (`sim/storage/register_client.py`), and so is the judgement of their histories. This module
+sends their requests with the client library, which retries by its own policy, and turns the replies into the results
+that the clients expect. Times are µs since the load began, on CLOCK_MONOTONIC.
 """
 
 from __future__ import annotations
@@ -22,10 +22,11 @@ from quorate.dynamo.versions.record import EMPTY_CONTEXT, Sibling
 from quorate.values.elements.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
 from quorate.values.requests import PutRequest
 from quorate.values.versions.context_tokens import decode_context, encode_context
-from quorate_testing.sim.random_streams import SeededRng, Streams
-from quorate_testing.sim.register_client import BUCKET_REGISTERS, TURNS_MS, RegisterClient, RegisterHistory
+from quorate_testing.sim.base.buckets import BUCKET_REGISTERS
+from quorate_testing.sim.base.random_streams import SeededRng, Streams
+from quorate_testing.sim.storage.register_client import TURNS_MS, RegisterClient, RegisterHistory
+from quorate_testing.trials.admin_client import ask
 from quorate_testing.trials.cluster import RealCluster, TrialError
-from quorate_testing.trials.link import ask
 from quorate_testing.trials.workload import now_us
 
 CLIENTS: Final = 4

@@ -22,8 +22,9 @@ from quorate.base.ports import Engine, Space
 from quorate.dynamo.store.hint import hint_key
 from quorate.dynamo.versions.record import Dot, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import descends, join
-from quorate_testing.sim.history import Ack, Violation, WriteEntry, covers
-from quorate_testing.sim.observer import (
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.history import Ack, Violation, WriteEntry, covers
+from quorate_testing.sim.observers.observer import (
     Observer,
     hinted_clock,
     known_clock,
@@ -149,7 +150,7 @@ class Replay:
         if dots and max(counts) < write.w:
             kind = "replicas" if write.strict else "hosts"
             message = f"write #{write.number} of {write.storage_key!r} was acknowledged with w={write.w}, and then"
-            self.violations.append(Violation("W", f"{message} {max(counts)} {kind} held any of {dots}"))
+            self.violations.append(Violation(Check.WRITE_QUORUM, f"{message} {max(counts)} {kind} held any of {dots}"))
 
     def _holders(self, key: bytes, dot: Dot, strict: bool) -> list[int]:
         replicas = self._replicas(key)

@@ -23,17 +23,17 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import QuorateError
-from quorate_testing.sim.history import Violation
-from quorate_testing.sim.random_streams import Streams
-from quorate_testing.sim.register_client import check_registers
+from quorate_testing.sim.base.history import Violation
+from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.storage.register_client import check_registers
 from quorate_testing.trials import healing
 from quorate_testing.trials.cluster import NODE_COMMAND, NODES, RealCluster
 from quorate_testing.trials.ground import Skipped, SmallDisk, small_disk
-from quorate_testing.trials.judgement import judge
 from quorate_testing.trials.namespaces import Namespaces, namespaces
 from quorate_testing.trials.nemesis import LOST_HOST, NEMESES, Scene
 from quorate_testing.trials.registers import RegisterLoad
 from quorate_testing.trials.transactions import TransactionTrial
+from quorate_testing.trials.verdict import judge
 from quorate_testing.trials.workload import CLIENTS_DEFAULT, Workload
 
 TRANSACTIONS: Final = "transactions"

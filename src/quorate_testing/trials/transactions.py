@@ -21,13 +21,13 @@ from pathlib import Path
 from typing import Final
 
 from quorate.base.errors import Unavailable
-from quorate_testing.sim.random_streams import SeededRng, Streams
+from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table
-from quorate_testing.sim.transactions.games import all_games
+from quorate_testing.sim.transactions.scenarios import all_games
+from quorate_testing.trials.admin_client import ask
 from quorate_testing.trials.cluster import NODES, WAIT_S, RealCluster, RealNode, TrialError
 from quorate_testing.trials.dialogues import converse
 from quorate_testing.trials.healing import wait_filled
-from quorate_testing.trials.link import ask
 from quorate_testing.trials.namespaces import Namespaces
 from quorate_testing.trials.workload import now_us
 

@@ -9,7 +9,7 @@ Most requests go to a few hot keys, so that clients meet; the others to many col
 background ever touches again. After `GENERATION_REQUESTS` requests all keys are new ones: what a checker does with the
 history of one key grows with its square.
 
-What an answer shows is kept as it came, since its dots are not known before the side files are read (`judgement.py`).
+What an answer shows is kept as it came, since its dots are not known before the side files are read (`verdict.py`).
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from quorate.client.wire.protocol import Command
 from quorate.dynamo.versions.record import VersionVector
 from quorate.values.versions.context_tokens import decode_context
 from quorate.values.versions.contexts import without_unread_strings
-from quorate_testing.sim.history import Ack, Source, WriteEntry
-from quorate_testing.sim.random_streams import SeededRng, Streams
+from quorate_testing.sim.base.history import Ack, Source, WriteEntry
+from quorate_testing.sim.base.random_streams import SeededRng, Streams
+from quorate_testing.trials.admin_client import ask
 from quorate_testing.trials.cluster import RealCluster, TrialError
-from quorate_testing.trials.link import ask
 
 BUCKETS: Final = {
     b"carts": {},

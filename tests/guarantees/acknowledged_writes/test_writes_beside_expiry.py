@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from quorate.base.limits import EXPIRED_STRINGS_MAX, SIBLINGS_MAX
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import Record
-from quorate_testing.sim.record_invariants import check
+from quorate_testing.sim.observers.record_invariants import check
 from tests.guarantees.support.clusters import record_at
 from tests.guarantees.support.commands import MEMBERS, always_writable, call_with_contexts
 from tests.guarantees.support.links import EU, US, Regions

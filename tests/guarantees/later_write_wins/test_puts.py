@@ -26,7 +26,7 @@ from quorate.net.messages import PeerMessage
 from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import resolve_last_write_wins, sync, update
 from quorate.values.versions.contexts import context_of
-from quorate_testing.sim.record_invariants import check
+from quorate_testing.sim.observers.record_invariants import check
 from tests.guarantees.support.clusters import Client, configure, read_and_delete
 from tests.guarantees.support.commands import always_writable
 from tests.planted_bugs import caught

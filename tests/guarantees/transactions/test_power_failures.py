@@ -17,10 +17,10 @@ from quorate.values.intent_types import Pending
 from quorate.values.registers.registers import pending_in
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import APPLY, COMMIT
-from quorate_testing.sim.options import SimOptions
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.run import quiet_logs
 from quorate_testing.sim.transactions.dialogue import Answer, Dialogue, Words
-from quorate_testing.sim.transactions.leftovers import leftovers
+from quorate_testing.sim.transactions.intents import leftovers
 from quorate_testing.sim.transactions.run import TransactionSimulation
 
 

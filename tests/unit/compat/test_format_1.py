@@ -29,7 +29,7 @@ from quorate.values.registers.registers import decode_register, encode_register
 from quorate.values.versions.algebra import sync, update
 from quorate.values.versions.context_tokens import decode_context, encode_context
 from quorate.values.versions.contexts import context_after, context_of
-from quorate_testing.sim.record_invariants import check
+from quorate_testing.sim.observers.record_invariants import check
 from tests.unit.compat import format_1
 from tests.unit.compat.format_1 import A, B, context, record, sibling
 

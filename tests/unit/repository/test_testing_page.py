@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+from quorate_testing.sim.base.check_names import check_name
 from quorate_testing.sim.mutants.registry import mutants
 
 PAGES = [Path(__file__).parents[3] / "docs" / "internals" / name for name in ("simulator.md", "workloads.md")]
@@ -14,4 +15,4 @@ def test_every_check_that_finds_a_planted_bug_has_a_row() -> None:
     text = "".join(page.read_text(encoding="utf-8") for page in PAGES)
     first_cells = re.findall(r"^\| ([\w, -]+) \|", text, re.MULTILINE)
     explained = {name for cell in first_cells for name in cell.split(", ")}
-    assert {check for mutant in mutants().values() for check in mutant.checks} - explained == set()
+    assert {check_name(check) for mutant in mutants().values() for check in mutant.checks} - explained == set()

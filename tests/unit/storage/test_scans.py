@@ -7,7 +7,7 @@ import pytest
 from quorate.base.limits import COLD_REQUESTS_MAX, SCAN_WAIT_MS_MAX
 from quorate.base.ports import Space
 from quorate.storage.scans import Cursor, ScanQueue
-from quorate_testing.sim.slow_reads import ROWS_PER_BLOCK
+from quorate_testing.sim.machine.slow_reads import ROWS_PER_BLOCK
 from tests.unit.small_cluster import SmallCluster
 
 

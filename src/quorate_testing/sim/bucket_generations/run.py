@@ -23,25 +23,25 @@ from quorate.interface.store import Admin, BucketEpochStep
 from quorate.metadata.bucket_epochs import Entry
 from quorate.node.node import Node
 from quorate.values.requests import PutRequest
+from quorate_testing.sim.base.fault_kinds import BLACKOUT, REBOOT_TWO, SLOW_HOST
+from quorate_testing.sim.base.history import History, Violation
+from quorate_testing.sim.base.layout import Layout
+from quorate_testing.sim.base.loop import VirtualLoop
+from quorate_testing.sim.base.options import Outcome, SimOptions
+from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.base.trace import Trace
 from quorate_testing.sim.bucket_generations.model import Model, Period, Read, Write
 from quorate_testing.sim.bucket_generations.single_keys import ANSWERED_WITHIN_MS, SingleKeys, put
-from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.checks.hash_trees import check_all_trees
+from quorate_testing.sim.cluster.cluster import Cluster
+from quorate_testing.sim.cluster.swarm import durability_of
+from quorate_testing.sim.faults.context import Scene, Stakes
 from quorate_testing.sim.faults.hosts import HostFaults
-from quorate_testing.sim.faults.kinds import BLACKOUT, REBOOT_TWO, SLOW_HOST
 from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.processes import ProcessFaults
-from quorate_testing.sim.faults.scene import Scene, Stakes
-from quorate_testing.sim.history import History, Violation
-from quorate_testing.sim.layout import Layout
-from quorate_testing.sim.loop import VirtualLoop
+from quorate_testing.sim.machine.slow_reads import has_slow_reads
 from quorate_testing.sim.mixed.operator import ORDER_LIMIT_MS, Operator, Reply, Stuck
-from quorate_testing.sim.observer import Observer
-from quorate_testing.sim.options import Outcome, SimOptions
-from quorate_testing.sim.random_streams import Streams
-from quorate_testing.sim.slow_reads import has_slow_reads
-from quorate_testing.sim.swarm import durability_of
-from quorate_testing.sim.trace import Trace
-from quorate_testing.sim.tree_check import check_all_trees
+from quorate_testing.sim.observers.observer import Observer
 
 BUCKET: Final = b"b"
 FAULTS: Final = (

@@ -12,9 +12,9 @@ from quorate.node.node import Node
 from quorate.values.elements.changes import ADD, Change
 from quorate.values.elements.elements import COUNTER
 from quorate.values.requests import PutRequest
-from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.base.random_streams import SeededRng
+from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.mixed.operator import Operator, Reply
-from quorate_testing.sim.random_streams import SeededRng
 
 OTHER_BUCKETS: Final = 8
 """Deleted in each round."""

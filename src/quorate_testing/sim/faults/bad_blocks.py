@@ -7,10 +7,10 @@ node's process notices either, stops, and starts again on a store without the bl
 from __future__ import annotations
 
 from quorate.base.ports import Space
-from quorate_testing.sim.cluster import Machine
-from quorate_testing.sim.disk import BadBlock
-from quorate_testing.sim.faults.kinds import BAD_BLOCK
-from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
+from quorate_testing.sim.base.fault_kinds import BAD_BLOCK
+from quorate_testing.sim.cluster.cluster import Machine
+from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
+from quorate_testing.sim.machine.disk import BadBlock
 
 CHECK_INTERVAL_MS = 1_000.0
 BLOCK_KEYS = (1, 4, 16, 1_000)

@@ -15,10 +15,10 @@ fault. What cannot be read is a failure of the machine as a whole here, and not 
 from __future__ import annotations
 
 from quorate.base.errors import StorageError
-from quorate_testing.sim.cluster import Machine
-from quorate_testing.sim.disk import Operation
-from quorate_testing.sim.faults.kinds import DISK_ERROR, DISK_FULL, READ_ONLY
-from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
+from quorate_testing.sim.base.fault_kinds import DISK_ERROR, DISK_FULL, READ_ONLY
+from quorate_testing.sim.cluster.cluster import Machine
+from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
+from quorate_testing.sim.machine.disk import Operation
 
 NO_SPACE = "ENOSPC: no space left on device; free some space, then restart the node"
 INPUT_OUTPUT_ERROR = "EIO: input/output error; replace the disk, then start the node"

@@ -9,9 +9,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from quorate_testing.sim.faults.kinds import FAILOVER
+from quorate_testing.sim.base.fault_kinds import FAILOVER
+from quorate_testing.sim.faults.context import Occurrence, Scene
 from quorate_testing.sim.faults.processes import ProcessFaults
-from quorate_testing.sim.faults.scene import Occurrence, Scene
 
 PAUSE_MS: Final = 100.0
 """The mean time from the end of one failover to the next."""

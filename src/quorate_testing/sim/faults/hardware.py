@@ -11,8 +11,8 @@ from __future__ import annotations
 from quorate.base.ports import Space
 from quorate.dynamo.store.hint import split_hint_key
 from quorate.dynamo.store.journal import PREFIX as TREES
-from quorate_testing.sim.faults.kinds import BIT_FLIP
-from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
+from quorate_testing.sim.base.fault_kinds import BIT_FLIP
+from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
 
 CLOCK_JUMPS_MS = (50, 2_000, 30_000, 600_000, 3_600_000, 13 * 3_600_000)
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from quorate_testing.sim.faults.kinds import BLACKOUT, LOST_HOST, REBOOT_TWO, SLOW_HOST
+from quorate_testing.sim.base.fault_kinds import BLACKOUT, LOST_HOST, REBOOT_TWO, SLOW_HOST
+from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
 from quorate_testing.sim.faults.processes import ProcessFaults
-from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
 
 SHORT_ABSENCE_MS: Final = (20.0, 2_000.0)
 LONG_ABSENCE_MS: Final = (15_000.0, 30_000.0)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.random_streams import SeededRng
+from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
 
 
 class LinkFaults:

@@ -18,10 +18,10 @@ from quorate.base.errors import StorageError
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends, join
-from quorate_testing.sim.disk import GONE, Picture
-from quorate_testing.sim.faults.kinds import ALL_SET_BACK, DETACHED, MEMBERSHIP, SET_BACK
-from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
-from quorate_testing.sim.observer import known_clock
+from quorate_testing.sim.base.fault_kinds import ALL_SET_BACK, DETACHED, MEMBERSHIP, SET_BACK
+from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
+from quorate_testing.sim.machine.disk import GONE, Picture
+from quorate_testing.sim.observers.observer import known_clock
 
 
 class OlderDisks:

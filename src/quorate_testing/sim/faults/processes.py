@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from quorate_testing.sim.disk import Picture
-from quorate_testing.sim.faults.kinds import MEMBERSHIP, ONE_DOWN
-from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
-from quorate_testing.sim.loop import Process
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.fault_kinds import MEMBERSHIP, ONE_DOWN
+from quorate_testing.sim.base.loop import Process
+from quorate_testing.sim.base.random_streams import SeededRng
+from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
+from quorate_testing.sim.machine.disk import Picture
 
 
 class ProcessFaults:

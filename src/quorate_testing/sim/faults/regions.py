@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate_testing.sim.faults.kinds import REGION_CUT, REGION_DOWN
+from quorate_testing.sim.base.fault_kinds import REGION_CUT, REGION_DOWN
+from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
 from quorate_testing.sim.faults.processes import ProcessFaults
-from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
 
 CUT_MS: Final = (500.0, 40_000.0)
 """Mostly longer than hints and exchanges wait, at times until all faults end."""

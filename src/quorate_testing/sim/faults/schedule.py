@@ -3,20 +3,12 @@
 Each seed enables a random part of the kinds (swarm testing): a run with everything at once hides what a few kinds
 would show. When a fault happens, and of which kind, is drawn here; all else from the fault's own stream, so that this
 schedule is the same whichever of them are left out. `days.py` tells the stories in which time itself passes,
-`changes.py` those in which the membership changes, `tuning.py` those in which buckets do.
+`membership.py` those in which the membership changes, `bucket_settings.py` those in which buckets do.
 """
 
 from __future__ import annotations
 
-from quorate_testing.sim.cluster import Cluster
-from quorate_testing.sim.days import Clients, Days
-from quorate_testing.sim.disk import Picture
-from quorate_testing.sim.faults.bad_blocks import BadBlocks
-from quorate_testing.sim.faults.failing_disks import FailingDisks
-from quorate_testing.sim.faults.failovers import Failovers
-from quorate_testing.sim.faults.hardware import HardwareFaults
-from quorate_testing.sim.faults.hosts import HostFaults
-from quorate_testing.sim.faults.kinds import (
+from quorate_testing.sim.base.fault_kinds import (
     ALL_KINDS,
     DAYS,
     FAILOVER,
@@ -26,13 +18,21 @@ from quorate_testing.sim.faults.kinds import (
     SET_BACK,
     enabled,
 )
+from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.base.trace import Trace
+from quorate_testing.sim.cluster.cluster import Cluster
+from quorate_testing.sim.faults.bad_blocks import BadBlocks
+from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
+from quorate_testing.sim.faults.days import Clients, Days
+from quorate_testing.sim.faults.failing_disks import FailingDisks
+from quorate_testing.sim.faults.failovers import Failovers
+from quorate_testing.sim.faults.hardware import HardwareFaults
+from quorate_testing.sim.faults.hosts import HostFaults
 from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.older_disks import OlderDisks
 from quorate_testing.sim.faults.processes import ProcessFaults
 from quorate_testing.sim.faults.regions import RegionFaults
-from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
-from quorate_testing.sim.random_streams import Streams
-from quorate_testing.sim.trace import Trace
+from quorate_testing.sim.machine.disk import Picture
 
 
 class Faults:

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
+from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.mixed.redis_port import Words
-from quorate_testing.sim.random_streams import SeededRng
 
 BUCKET: Final = "carts"
 TAGS: Final = 4

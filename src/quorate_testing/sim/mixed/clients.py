@@ -7,7 +7,9 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
-from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.base.options import SimOptions
+from quorate_testing.sim.base.trace import KIND_INVOKE, KIND_RESULT, Trace
+from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.mixed.redis_port import (
     NOT_DONE,
     UNKNOWN,
@@ -21,8 +23,6 @@ from quorate_testing.sim.mixed.traffic import KEY, TWIN, Request
 from quorate_testing.sim.model.commands import Command
 from quorate_testing.sim.model.facts import Moment
 from quorate_testing.sim.model.search import Operation
-from quorate_testing.sim.options import SimOptions
-from quorate_testing.sim.trace import KIND_INVOKE, KIND_RESULT, Trace
 
 TWINS: Final = "twins"
 """The bucket of all twins. It has `conflicts=none` and no `ttl`."""

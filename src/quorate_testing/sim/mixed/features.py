@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from itertools import combinations
 from typing import Final
 
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.random_streams import SeededRng
 
 TYPES: Final = ("string", "counter", "hash", "set", "zset", "hyperloglog", "list")
 KINDS_OF_BUCKET: Final = ("siblings", "lww", "none")

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from itertools import product
 from typing import Any, Final, NamedTuple
 
+from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.mixed.clients import Bucket
 from quorate_testing.sim.mixed.redis_port import Words
-from quorate_testing.sim.random_streams import SeededRng
 
 MOVES: Final = 8
 _VALUE: Final = "v"

@@ -19,9 +19,9 @@ from quorate.storage.envelope import unpack
 from quorate.values.pages.page_set import PageSet
 from quorate.values.registers.register_types import NO_BALLOT, Ballot
 from quorate.values.registers.registers import decode_register
-from quorate_testing.sim.candidates import Candidates
-from quorate_testing.sim.cluster import Cluster
-from quorate_testing.sim.pages import with_pages
+from quorate_testing.sim.cluster.candidates import Candidates
+from quorate_testing.sim.cluster.cluster import Cluster
+from quorate_testing.sim.machine.pages import with_pages
 
 ORDER_LIMIT_MS: Final = 60_000
 RETRY_MS: Final = 500

@@ -10,7 +10,7 @@ from typing import Any, Final
 import hiredis
 
 from quorate.api.resp.server import RespServer
-from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.model.commands import Error
 from quorate_testing.sim.model.facts import HASH, HYPERLOGLOG, LIST, SET, SORTED_SET
 from quorate_testing.sim.model.search import NO_TOTALS

@@ -19,16 +19,24 @@ from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.metadata.placement.regions import regions_of
 from quorate.storage.envelope import unpack
-from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_kinds import BLACKOUT, REBOOT_TWO, SLOW_HOST
+from quorate_testing.sim.base.history import History, Violation
+from quorate_testing.sim.base.layout import REGIONS, Layout
+from quorate_testing.sim.base.loop import VirtualLoop
+from quorate_testing.sim.base.options import Outcome, SimOptions
+from quorate_testing.sim.base.random_streams import SeededRng, Streams
+from quorate_testing.sim.base.trace import Trace
+from quorate_testing.sim.checks.hash_trees import check_all_trees
+from quorate_testing.sim.cluster.cluster import Cluster
+from quorate_testing.sim.cluster.swarm import durability_of, has_bursts
+from quorate_testing.sim.faults.context import Occurrence, Scene, Stakes
 from quorate_testing.sim.faults.hosts import HostFaults
-from quorate_testing.sim.faults.kinds import BLACKOUT, REBOOT_TWO, SLOW_HOST
 from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.processes import ProcessFaults
 from quorate_testing.sim.faults.regions import RegionFaults
-from quorate_testing.sim.faults.scene import Occurrence, Scene, Stakes
-from quorate_testing.sim.history import History, Violation
-from quorate_testing.sim.layout import REGIONS, Layout
-from quorate_testing.sim.loop import VirtualLoop
+from quorate_testing.sim.machine.pages import has_whole_trees, paging
+from quorate_testing.sim.machine.slow_reads import has_slow_reads
 from quorate_testing.sim.mixed import carts
 from quorate_testing.sim.mixed.clients import TWINS, Bucket, Clients, Subject
 from quorate_testing.sim.mixed.features import KINDS_OF_BUCKET, TYPES, choose_features, count_pairs
@@ -37,14 +45,7 @@ from quorate_testing.sim.mixed.operator import ORDER_LIMIT_MS, Backup, Operator,
 from quorate_testing.sim.mixed.redis_port import Words, as_in_model
 from quorate_testing.sim.mixed.traffic import KEY, LOOK, Request, Traffic
 from quorate_testing.sim.model.search import KEEP_LATEST, Operation, Verdict, explain
-from quorate_testing.sim.observer import Observer
-from quorate_testing.sim.options import Outcome, SimOptions
-from quorate_testing.sim.pages import has_whole_trees, paging
-from quorate_testing.sim.random_streams import SeededRng, Streams
-from quorate_testing.sim.slow_reads import has_slow_reads
-from quorate_testing.sim.swarm import durability_of, has_bursts
-from quorate_testing.sim.trace import Trace
-from quorate_testing.sim.tree_check import check_all_trees
+from quorate_testing.sim.observers.observer import Observer
 
 SECONDS_PER_ROUND: Final = 10
 """Of `SimOptions.seconds`. A round takes as long as it needs."""
@@ -386,7 +387,9 @@ class MixedSimulation:
             self._wait(partial(bool, replies), "a request is never answered")
             reply = as_in_model(words, replies[0])
             if reply != expected:
-                self._violations.append(Violation("A", f"{' '.join(words)} at one of {numbers} → {replies[0]!r}"))
+                self._violations.append(
+                    Violation(Check.AVAILABILITY, f"{' '.join(words)} at one of {numbers} → {replies[0]!r}")
+                )
 
     def _back_up_or_restore(self, rng: SeededRng) -> None:
         """Merge an earlier backup, which must change nothing, or go on with a new one under another name."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.mixed.features import TYPES
 from quorate_testing.sim.model.commands import Command
-from quorate_testing.sim.random_streams import SeededRng
 
 KEY: Final = "key"
 TWIN: Final = "twin"

@@ -18,9 +18,10 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
 from quorate._compiled import run_upon_sources
-from quorate_testing.sim.mutants.document import MutantFacts, MutantFound, found
-from quorate_testing.sim.mutants.hunt import SEEDS_MAX, hunt_ranges
+from quorate_testing.sim.base.check_names import check_name
 from quorate_testing.sim.mutants.registry import ALIASES, Mutant, mutants
+from quorate_testing.sim.runner.mutant_report import MutantFacts, MutantFound, found
+from quorate_testing.sim.runner.mutant_search import SEEDS_MAX, hunt_ranges
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -53,7 +54,7 @@ def _told(one: MutantFound) -> str:
     if one.unseen_because:
         return f"not hunted, as {one.unseen_because}"
     caught = ", ".join("not caught" if seeds is None else str(seeds) for seeds in one.caught_in)
-    return f"{caught} ({', '.join(one.seen_by) or 'nothing'})"
+    return f"{caught} ({', '.join(map(check_name, one.seen_by)) or 'nothing'})"
 
 
 def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:

@@ -15,13 +15,14 @@ from quorate.dynamo.store.records import RecordStore
 from quorate.net.messages import Status
 from quorate.net.requests import RequestTable
 from quorate.storage.commit_queue import CommitQueue
-from quorate_testing.sim.faults.kinds import LOST_HOST, ONE_DOWN
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_kinds import LOST_HOST, ONE_DOWN
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
-from quorate_testing.sim.options import SimOptions
 
 
-@mutant("A put is acknowledged at W-1 replicas.", ("W", "R", "D"))
+@mutant("A put is acknowledged at W-1 replicas.", (Check.WRITE_QUORUM, Check.STALE_READ, Check.LOST_WRITE))
 def acknowledge_one_replica_early(patches: Patches) -> None:
     place = list(inspect.signature(PutOperation.__init__).parameters).index("w") - 1
 
@@ -31,7 +32,7 @@ def acknowledge_one_replica_early(patches: Patches) -> None:
     genuine = patches.replace(PutOperation, "__init__", init)
 
 
-@mutant("An fsync is reported as complete before it has run.", ("W", "D"))
+@mutant("An fsync is reported as complete before it has run.", (Check.WRITE_QUORUM, Check.LOST_WRITE))
 def fsync_is_skipped(patches: Patches) -> None:
     def sync(self: Any, waiters: Any) -> None:
         for callback, argument in waiters:
@@ -41,7 +42,8 @@ def fsync_is_skipped(patches: Patches) -> None:
 
 
 @mutant(
-    "A put is answered and replicated before the operating system has the coordinator's own copy.", ("W", "D", "dot")
+    "A put is answered and replicated before the operating system has the coordinator's own copy.",
+    (Check.WRITE_QUORUM, Check.LOST_WRITE, "dot"),
 )
 def reply_before_the_commit(patches: Patches) -> None:
     def write(self: Any, key: Any, body: Any, marker: Any, synced: Any, callback: Any, argument: Any, old: Any) -> None:
@@ -51,12 +53,12 @@ def reply_before_the_commit(patches: Patches) -> None:
     genuine = patches.replace(RecordStore, "write", write)
 
 
-@mutant("Replicas acknowledge batches of writes that they have not stored.", ("W", "D"))
+@mutant("Replicas acknowledge batches of writes that they have not stored.", (Check.WRITE_QUORUM, Check.LOST_WRITE))
 def a_batch_of_writes_is_confirmed_unstored(patches: Patches) -> None:
     patches.replace(RecordStore, "take_next", lambda self, key, body, previous_digest: True)
 
 
-@mutant("Replicas acknowledge writes that they have not stored.", ("W", "D"))
+@mutant("Replicas acknowledge writes that they have not stored.", (Check.WRITE_QUORUM, Check.LOST_WRITE))
 def replicas_acknowledge_and_store_nothing(patches: Patches) -> None:
     def merge(self: Any, key: Any, body: Any, lww: Any, synced: Any, callback: Any, argument: Any, *rest: Any) -> None:
         callback(argument, True)
@@ -64,7 +66,7 @@ def replicas_acknowledge_and_store_nothing(patches: Patches) -> None:
     patches.replace(RecordStore, "merge", merge)
 
 
-@mutant("Fallbacks count towards w in strict buckets.", ("W", "R"))
+@mutant("Fallbacks count towards w in strict buckets.", (Check.WRITE_QUORUM, Check.STALE_READ))
 def fallbacks_count_although_the_bucket_is_strict(patches: Patches) -> None:
     def plan(node: Any, placement: Any, strict: bool) -> Any:
         return genuine(node, placement, False)
@@ -74,7 +76,7 @@ def fallbacks_count_although_the_bucket_is_strict(patches: Patches) -> None:
 
 @mutant(
     "A slow replica and its fallback count as two, even after the hint was delivered.",
-    ("W",),
+    (Check.WRITE_QUORUM,),
     SimOptions(seconds=30, nodes=5, durability="fsync", faults=("pause", "slow disk", "slow node")),
     "a replica must acknowledge later than its fallback, while the put still waits for its own disk",
     unseen_because="the missing copy has nearly always reached another replica by then; a scenario covers it",
@@ -89,7 +91,7 @@ def a_fallback_counts_beside_its_home(patches: Patches) -> None:
 
 @mutant(
     "A duplicated acknowledgement counts twice.",
-    ("W",),
+    (Check.WRITE_QUORUM,),
     SimOptions(seconds=20, faults=("duplication", "slow link", "slow disk")),
     "a message must be duplicated while the put is undecided",
 )
@@ -103,7 +105,7 @@ def an_acknowledgement_that_comes_twice_counts_twice(patches: Patches) -> None:
     genuine = patches.replace(PutOperation, "on_reply", on_reply)
 
 
-@mutant("A put that may have been done is reported as not done.", ("F",))
+@mutant("A put that may have been done is reported as not done.", (Check.FAILED_WRITE,))
 def unknown_is_called_not_done(patches: Patches) -> None:
     def settle(self: Any, verdict: int, silent: Any = None) -> None:
         if verdict == FAIL:
@@ -131,7 +133,7 @@ def answers_come_twice(patches: Patches) -> None:
 
 @mutant(
     "A sloppy put uses no fallbacks.",
-    ("A",),
+    (Check.AVAILABILITY,),
     SimOptions(seconds=20, faults=(ONE_DOWN,)),
     "check A applies only if one node at a time is down",
 )
@@ -144,7 +146,7 @@ def nobody_stands_in(patches: Patches) -> None:
 
 @mutant(
     "A duplicate of a forwarded put is accepted after the first was refused.",
-    ("F",),
+    (Check.FAILED_WRITE,),
     unseen_because="the reason for the refusal must disappear between a forward and its duplicate; a scenario "
     "covers it",
 )
@@ -154,7 +156,7 @@ def a_forward_that_comes_twice_is_done_twice(patches: Patches) -> None:
 
 @mutant(
     "Requests that expired on the way are executed.",
-    ("F", "Z", "D", "R", "W"),
+    (Check.FAILED_WRITE, Check.RESURRECTION, Check.LOST_WRITE, Check.STALE_READ, Check.WRITE_QUORUM),
     unseen_because="the client was told that the outcome is unknown, so this only costs capacity under overload, "
     "which no check measures",
 )
@@ -172,7 +174,7 @@ def expired_requests_are_done(patches: Patches) -> None:
 
 @mutant(
     "While members change, w replicas of one side are enough to acknowledge a write.",
-    ("W", "Q", "R", "D"),
+    (Check.WRITE_QUORUM, Check.HANDOVER, Check.STALE_READ, Check.LOST_WRITE),
     SimOptions(seconds=20, faults=("membership", "kill", "partition", "isolate", "pause", "slow link")),
     "there are two sides only while members change",
 )
@@ -189,7 +191,7 @@ def _nobody(argument: object, durable: bool) -> None:
 
 @mutant(
     "Two workers of one host count as two copies.",
-    ("W", "D"),
+    (Check.WRITE_QUORUM, Check.LOST_WRITE),
     SimOptions(seconds=10, nodes=6, faults=(LOST_HOST,)),
     "it needs a host with workers that is cut off",
 )

@@ -18,9 +18,9 @@ from quorate.node.upkeep.buckets.dropped_buckets import DroppedBuckets
 from quorate.node.upkeep.buckets.vacant_buckets import VacantBuckets
 from quorate.replica.late_write_rules import LoneSpan
 from quorate.replica.lone_spans import LoneSpans
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
-from quorate_testing.sim.options import SimOptions
 
 CALM: Final = SimOptions(workload="buckets", seconds=12, faults=())
 PAUSED: Final = SimOptions(workload="buckets", seconds=18, faults=("pause", "isolate", "kill"))

@@ -13,16 +13,19 @@ from quorate.metadata.view import NodeView
 from quorate.node.admin.buckets import bucket_changes
 from quorate.node.common.ring import decisions
 from quorate.node.upkeep.repair.handoff import NodeHandoff
-from quorate_testing.sim.faults import MEMBERSHIP, PROPERTIES
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_kinds import MEMBERSHIP, PROPERTIES
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
-from quorate_testing.sim.options import SimOptions
 
 CALM: Final = SimOptions(seconds=20, faults=(PROPERTIES,))
 _WHY: Final = "a bucket must change while clients use it, which half of the seeds do"
 
 
-@mutant("n, r and w of a bucket change without stages.", ("R", "Q", "D"), CALM, _WHY)
+@mutant(
+    "n, r and w of a bucket change without stages.", (Check.STALE_READ, Check.HANDOVER, Check.LOST_WRITE), CALM, _WHY
+)
 def quorums_change_without_stages(patches: Patches) -> None:
     def with_buckets(present: Any, table: Any) -> Any:
         return replace(present, ring=replace(present.ring, version=present.ring.version + 1), buckets=table)
@@ -33,7 +36,7 @@ def quorums_change_without_stages(patches: Patches) -> None:
 
 @mutant(
     "When n, r or w change, only new replicas are filled, and not those that may have missed a write.",
-    ("R", "Q", "D"),
+    (Check.STALE_READ, Check.HANDOVER, Check.LOST_WRITE),
     SimOptions(seconds=20, faults=(PROPERTIES, "isolate", "partition", "slow link", "kill")),
     "a replica must miss a write while the bucket changes",
 )
@@ -46,7 +49,7 @@ def replicas_that_stay_are_not_filled(patches: Patches) -> None:
 
 @mutant(
     "While w changes, writes wait only for the old w.",
-    ("R", "Q"),
+    (Check.STALE_READ, Check.HANDOVER),
     SimOptions(seconds=20, faults=(PROPERTIES, "isolate", "partition", "slow link", "slow node")),
     "a replica must miss a write while the bucket changes",
 )
@@ -61,7 +64,7 @@ def writes_go_by_the_w_before(patches: Patches) -> None:
 
 @mutant(
     "A cluster that grows from one node keeps one copy of everything.",
-    ("P",),
+    (Check.PLACEMENT,),
     SimOptions(seconds=20, faults=(MEMBERSHIP, PROPERTIES)),
     "the cluster must start as one node and grow",
 )
@@ -71,7 +74,7 @@ def joins_bring_no_copies(patches: Patches) -> None:
 
 @mutant(
     "A node keeps dropping siblings after the bucket has changed from lww to siblings.",
-    ("D",),
+    (Check.LOST_WRITE,),
     CALM,
     _WHY,
 )
@@ -89,7 +92,7 @@ def nodes_never_keep_siblings_again(patches: Patches) -> None:
 
 @mutant(
     "A hint is delivered with an outdated setting of `conflicts`.",
-    ("D",),
+    (Check.LOST_WRITE,),
     CALM,
     "a bucket must change while a hint waits",
     "the replica must get later values and the bucket must change while a hint waits; a scenario covers it",

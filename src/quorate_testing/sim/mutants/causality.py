@@ -28,14 +28,15 @@ from quorate.values.requests import PutRequest
 from quorate.values.versions import algebra, attempts, contexts
 from quorate.values.versions.attempts import is_derived
 from quorate.values.versions.contexts import context_of
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
-from quorate_testing.sim.options import SimOptions
 
 
 @mutant(
     "A store that has lost its data restarts its version counters.",
-    ("dot", "D", "record"),
+    ("dot", Check.LOST_WRITE, "record"),
     SimOptions(seconds=20, faults=("wipe", "power")),
     "few faults lose data",
 )
@@ -45,7 +46,7 @@ def dots_are_reused_after_data_loss(patches: Patches) -> None:
 
 @mutant(
     "After losing unsynced writes, a store reuses version numbers.",
-    ("dot", "D"),
+    ("dot", Check.LOST_WRITE),
     SimOptions(seconds=40, durability="os", faults=("power",)),
     "few faults cut the power, and with fsync nothing is lost",
 )
@@ -57,7 +58,7 @@ def no_floor_after_a_lost_machine(patches: Patches) -> None:
     genuine = patches.replace(Epochs, "__init__", init)
 
 
-@mutant("A merge keeps only one of several concurrent siblings.", ("D",))
+@mutant("A merge keeps only one of several concurrent siblings.", (Check.LOST_WRITE,))
 def sync_drops_a_sibling(patches: Patches) -> None:
     def sync(left: Record, right: Record) -> Record:
         merged: Record = genuine(left, right)
@@ -66,7 +67,7 @@ def sync_drops_a_sibling(patches: Patches) -> None:
     genuine = patches.replace(values, "sync", sync)
 
 
-@mutant("A merge keeps values that one of the records has overwritten.", ("record", "Z"))
+@mutant("A merge keeps values that one of the records has overwritten.", ("record", Check.RESURRECTION))
 def sync_keeps_what_was_overwritten(patches: Patches) -> None:
     def sync(left: Record, right: Record) -> Record:
         kept = {sibling.dot: sibling for sibling in left.siblings + right.siblings}
@@ -75,7 +76,7 @@ def sync_keeps_what_was_overwritten(patches: Patches) -> None:
     patches.replace(values, "sync", sync)
 
 
-@mutant("A put does not replace what its context covers.", ("record", "Z"))
+@mutant("A put does not replace what its context covers.", ("record", Check.RESURRECTION))
 def the_context_is_ignored(patches: Patches) -> None:
     def update(record: Any, context: Any, *rest: Any) -> Any:
         return genuine(record, type(context)({}, context.time), *rest)
@@ -85,7 +86,7 @@ def the_context_is_ignored(patches: Patches) -> None:
 
 @mutant(
     "A write that a store has already executed is executed again.",
-    ("Z", "D", "F"),
+    (Check.RESURRECTION, Check.LOST_WRITE, Check.FAILED_WRITE),
     unseen_because="readers see only one of the two, so the checks cannot distinguish it from a normal write",
 )
 def a_repeated_operation_is_done_twice(patches: Patches) -> None:
@@ -94,7 +95,7 @@ def a_repeated_operation_is_done_twice(patches: Patches) -> None:
 
 @mutant(
     "One attempt at a write stays although another was replaced.",
-    ("O",),
+    (Check.WRITE_ORDER,),
     unseen_because="a node must be cut off between storing a retried write and sending it; a scenario covers it",
 )
 def no_attempt_ends_with_another(patches: Patches) -> None:
@@ -104,7 +105,7 @@ def no_attempt_ends_with_another(patches: Patches) -> None:
 
 @mutant(
     "A write does not end the other attempts at the puts that it has read.",
-    ("Z",),
+    (Check.RESURRECTION,),
     SimOptions(seconds=20, keys=1, clients=8, faults=("one way", "slow link", "loss", "reordering", "flap", "reset")),
     "a client must read one attempt at a put, and replace it on a node that lacks the other",
 )
@@ -124,7 +125,7 @@ def a_write_names_no_operation(patches: Patches) -> None:
 
 @mutant(
     "Nodes store no deduplication entries, so a retry returns once its key's list has dropped its name.",
-    ("Z",),
+    (Check.RESURRECTION,),
     SimOptions(seconds=10, keys=1, clients=4, faults=("partition", "one way")),
     "a retry must wait behind a partition while its first attempt is replaced many times",
     unseen_because="the clients on the retry's side soon replace it too; a scenario covers it",
@@ -133,7 +134,7 @@ def nodes_store_no_endings(patches: Patches) -> None:
     patches.replace(deduplication_store, "new_entries", lambda old, new: [])
 
 
-@mutant("Changing a TTL writes the value again.", ("Z",))
+@mutant("Changing a TTL writes the value again.", (Check.RESURRECTION,))
 def a_lifetime_is_changed_by_a_put(patches: Patches) -> None:
     def change_expiry(self: Any, request: ExpiryRequest, reply: Any) -> None:
         def on_read(result: Any) -> None:
@@ -155,7 +156,7 @@ def the_earlier_lifetime_counts(patches: Patches) -> None:
     patches.replace(algebra, "_one_of", lambda one, twin: min(one, twin, key=lambda copy: copy.kind))
 
 
-@mutant("In lww buckets, the earliest write wins.", ("D",))
+@mutant("In lww buckets, the earliest write wins.", (Check.LOST_WRITE,))
 def the_earliest_write_wins(patches: Patches) -> None:
     def resolve(record: Record, keeps_losers: bool) -> Record:
         return Record(record.clock, [min(record.siblings, key=lambda sibling: sibling.time)])
@@ -163,7 +164,9 @@ def the_earliest_write_wins(patches: Patches) -> None:
     patches.replace(values, "resolve_last_write_wins", resolve)
 
 
-@mutant("In lww buckets, the clock also decides between a value and its successor.", ("D", "Z"))
+@mutant(
+    "In lww buckets, the clock also decides between a value and its successor.", (Check.LOST_WRITE, Check.RESURRECTION)
+)
 def the_wall_clock_overrules_causality(patches: Patches) -> None:
     def coordinate(
         self: Any, key: bytes, found: Any, request: Any, ttl_ms: int, last_write_wins: bool, *more: Any
@@ -182,14 +185,14 @@ def the_wall_clock_overrules_causality(patches: Patches) -> None:
     genuine = patches.replace(NodeVersions, "coordinate", coordinate)
 
 
-@mutant("Replicas do not report values that a put should have replaced.", ("O",))
+@mutant("Replicas do not report values that a put should have replaced.", (Check.WRITE_ORDER,))
 def what_a_put_has_not_replaced_is_not_reported(patches: Patches) -> None:
     patches.replace(second_round, "beside", lambda own, record, last_write_wins, elements_follow: None)
 
 
 @mutant(
     "The second round of a put also replaces later values.",
-    ("D", "O"),
+    (Check.LOST_WRITE, Check.WRITE_ORDER),
     unseen_because="a clock must be ahead, and the put must use a node that missed the last one; a scenario covers it",
 )
 def the_second_round_never_makes_a_new_event(patches: Patches) -> None:
@@ -201,7 +204,7 @@ def the_second_round_never_makes_a_new_event(patches: Patches) -> None:
     patches.replace(NodeVersions, "second_round", again)
 
 
-@mutant("The context of a put covers siblings that its writer has not seen.", ("D",))
+@mutant("The context of a put covers siblings that its writer has not seen.", (Check.LOST_WRITE,))
 def the_context_of_a_put_covers_everything(patches: Patches) -> None:
     def context_after_put(record: Record, seen: Any, own: Any, key_hash: int, since: int) -> Any:
         return context_of(record, key_hash)
@@ -209,7 +212,7 @@ def the_context_of_a_put_covers_everything(patches: Patches) -> None:
     patches.replace(new_versions, "context_after_put", context_after_put)
 
 
-@mutant("A store goes on with an actor of which an unseen event stands.", ("record", "D"))
+@mutant("A store goes on with an actor of which an unseen event stands.", ("record", Check.LOST_WRITE))
 def an_actor_has_several_siblings(patches: Patches) -> None:
     patches.replace(plain_versions, "unobstructed", lambda marker, record, seen: marker)
     patches.replace(new_versions, "unobstructed", lambda marker, record, seen: marker)

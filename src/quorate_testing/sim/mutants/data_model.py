@@ -39,10 +39,11 @@ from quorate.values.plain import second_round
 from quorate.values.registers import register_values
 from quorate.values.versions import algebra
 from quorate.values.versions import expiry_origins as origins
-from quorate_testing.sim.faults import KINDS
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_kinds import KINDS
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import Plant, mutant
-from quorate_testing.sim.options import SimOptions
 
 
 def _of_model(bug: str, *features: str, nodes: int = 0, faults: tuple[str, ...] = KINDS) -> Callable[[Plant], Plant]:
@@ -268,12 +269,14 @@ def a_delete_needs_no_replica(patches: Patches) -> None:
 _WITH_CARTS = SimOptions(workload="mixed", features=("hash", "siblings", "fault"), nodes=5, seconds=1)
 
 
-@mutant("Fallbacks refuse to remove an item that they hold.", ("A",), _WITH_CARTS, "it needs five nodes")
+@mutant("Fallbacks refuse to remove an item that they hold.", (Check.AVAILABILITY,), _WITH_CARTS, "it needs five nodes")
 def a_cart_needs_a_replica(patches: Patches) -> None:
     patches.replace(merging_path, "is_targeted", lambda changes: False)
 
 
-@mutant("A value that only fallbacks took uncovers an older one.", ("A",), _WITH_CARTS, "it needs five nodes")
+@mutant(
+    "A value that only fallbacks took uncovers an older one.", (Check.AVAILABILITY,), _WITH_CARTS, "it needs five nodes"
+)
 def an_expiry_uncovers_an_older_value(patches: Patches) -> None:
     patches.replace(plain_path, "hiding_older", lambda body: body)
 

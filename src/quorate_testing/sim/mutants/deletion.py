@@ -11,18 +11,18 @@ from quorate.node.upkeep.tombstones import collector, sweep
 from quorate.node.upkeep.tombstones.collector import TombstoneCollector
 from quorate.node.upkeep.tombstones.missed_collections import MissedCollections
 from quorate.replica import values
-from quorate_testing.sim.faults import DAYS
-from quorate_testing.sim.faults.kinds import SET_BACK
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_kinds import DAYS, SET_BACK
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.mutants.trees import stop_comparing
-from quorate_testing.sim.options import SimOptions
 
 _DAYS = SimOptions(seconds=30, faults=(DAYS,))
 _WHY = "tombstones are removed only after days"
 
 
-@mutant("Merges drop tombstones.", ("D",))
+@mutant("Merges drop tombstones.", (Check.LOST_WRITE,))
 def sync_forgets_tombstones(patches: Patches) -> None:
     def sync(left: Record, right: Record) -> Record:
         return _without_tombstones(genuine(left, right))
@@ -32,7 +32,7 @@ def sync_forgets_tombstones(patches: Patches) -> None:
 
 @mutant(
     "Read repair sends values, but no tombstones.",
-    ("D", "Z", "C"),
+    (Check.LOST_WRITE, Check.RESURRECTION, Check.CONVERGENCE),
     SimOptions(
         seconds=20,
         clients=10,
@@ -53,7 +53,7 @@ def read_repair_drops_tombstones(patches: Patches) -> None:
 
 @mutant(
     "Tombstones are removed without asking the other replicas, which are not compared either.",
-    ("G", "Z"),
+    (Check.TOMBSTONES, Check.RESURRECTION),
     _DAYS,
     _WHY,
 )
@@ -62,7 +62,7 @@ def collection_without_proof(patches: Patches) -> None:
     stop_comparing(patches)  # Replicas then differ for long enough that a collection meets the difference.
 
 
-@mutant("Tombstones are removed after half of `grace`.", ("G",), _DAYS, _WHY)
+@mutant("Tombstones are removed after half of `grace`.", (Check.TOMBSTONES,), _DAYS, _WHY)
 def collection_before_grace_is_over(patches: Patches) -> None:
     def horizon_ms(self: Any) -> int:
         return int(self._ports.clock.wall_ms() - self._ports.options.grace_ms // 2)
@@ -70,7 +70,12 @@ def collection_before_grace_is_over(patches: Patches) -> None:
     patches.replace(TombstoneCollector, "horizon_ms", horizon_ms)
 
 
-@mutant("A key is removed with its old tombstone, even if it was written again.", ("G", "D"), _DAYS, _WHY)
+@mutant(
+    "A key is removed with its old tombstone, even if it was written again.",
+    (Check.TOMBSTONES, Check.LOST_WRITE),
+    _DAYS,
+    _WHY,
+)
 def a_record_written_since_the_proof_is_removed_too(patches: Patches) -> None:
     def unchanged(self: Any, entries: Any, places: range, bucket: Any) -> list[tuple[int, Any]]:
         read = self._storage.records.read_many([entries[place][0] for place in places])
@@ -80,12 +85,17 @@ def a_record_written_since_the_proof_is_removed_too(patches: Patches) -> None:
     patches.replace(collector, "collected", lambda record, horizon_ms: None)
 
 
-@mutant("A record with one dead sibling is removed as a whole.", ("G", "D"), _DAYS, _WHY)
+@mutant("A record with one dead sibling is removed as a whole.", (Check.TOMBSTONES, Check.LOST_WRITE), _DAYS, _WHY)
 def every_batch_counts_as_dead_as_a_whole(patches: Patches) -> None:
     patches.replace(sweep, "collected", lambda record, horizon_ms: None)
 
 
-@mutant("A batch that is dead as a whole is confirmed without a look at the store.", ("G", "Z"), _DAYS, _WHY)
+@mutant(
+    "A batch that is dead as a whole is confirmed without a look at the store.",
+    (Check.TOMBSTONES, Check.RESURRECTION),
+    _DAYS,
+    _WHY,
+)
 def a_whole_batch_is_confirmed_unread(patches: Patches) -> None:
     def confirmable(self: Any, entries: Any, horizon_ms: int, whole: bool = False) -> Any:
         return list(range(len(entries))) if whole else genuine(self, entries, horizon_ms)
@@ -94,7 +104,9 @@ def a_whole_batch_is_confirmed_unread(patches: Patches) -> None:
     stop_comparing(patches)
 
 
-@mutant("Tombstones are removed without asking unreachable members.", ("G", "Z"), _DAYS, _WHY)
+@mutant(
+    "Tombstones are removed without asking unreachable members.", (Check.TOMBSTONES, Check.RESURRECTION), _DAYS, _WHY
+)
 def members_out_of_reach_are_not_asked(patches: Patches) -> None:
     def others(self: Any) -> list[int]:
         return [member for member in genuine(self) if self._peers.usable(member)]
@@ -104,7 +116,7 @@ def members_out_of_reach_are_not_asked(patches: Patches) -> None:
 
 @mutant(
     "A store that was restored from a snapshot keeps keys that were deleted since.",
-    ("G", "Z"),
+    (Check.TOMBSTONES, Check.RESURRECTION),
     SimOptions(seconds=90, faults=(DAYS, SET_BACK)),
     "the others must remove tombstones between the snapshot and its restoration",
     unseen_because="few seeds remove tombstones between the snapshot and its restoration; a scenario covers it",

@@ -12,6 +12,7 @@ from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.groups.loads import Loads
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.votes import RegisterVotes
+from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.mutants.groups import CHECKS, SCENARIO
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -39,17 +40,17 @@ def unsynced_entries_are_applied(patches: Patches) -> None:
     patches.replace(Leader, "_must_be_synced", lambda self, entry: entry.needs_sync)
 
 
-@mutant("A voter replaces a working leader whose replies are late.", ("A",), unseen_because=ONLY_SLOWER)
+@mutant("A voter replaces a working leader whose replies are late.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER)
 def a_late_reply_causes_a_takeover(patches: Patches) -> None:
     patches.replace(Election, "leader_answers", lambda self: False)
 
 
-@mutant("An overloaded leader gets no more time than an idle one.", ("A",), unseen_because=ONLY_SLOWER)
+@mutant("An overloaded leader gets no more time than an idle one.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER)
 def load_is_taken_for_silence(patches: Patches) -> None:
     patches.replace(Election, "_silence_ms", lambda self: SILENT_MS)
 
 
-@mutant("Followers forward without limit to a slow leader.", ("A",), unseen_because=ONLY_SLOWER)
+@mutant("Followers forward without limit to a slow leader.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER)
 def followers_shed_no_load(patches: Patches) -> None:
     def finish(self: Any, result: Any) -> None:
         self.policy.measures_load = False
@@ -58,32 +59,36 @@ def followers_shed_no_load(patches: Patches) -> None:
     genuine = patches.replace(ForwardOperation, "_finish", finish)
 
 
-@mutant("A voter that keeps stalling takes the lead.", ("A",), unseen_because=ONLY_SLOWER)
+@mutant("A voter that keeps stalling takes the lead.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER)
 def a_stalling_voter_takes_the_lead(patches: Patches) -> None:
     patches.replace(Election, "has_stalled_within", lambda self, period_ms: False)
 
 
-@mutant("A voter that has lost the lead competes again immediately.", ("A",), unseen_because=ONLY_SLOWER)
+@mutant("A voter that has lost the lead competes again immediately.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER)
 def a_deposed_leader_does_not_back_off(patches: Patches) -> None:
     patches.replace(Election, "on_deposed", lambda self: None)
 
 
-@mutant("A rebooted node is ready before it can vote.", ("A",), unseen_because=ONLY_SLOWER)
+@mutant("A rebooted node is ready before it can vote.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER)
 def a_node_is_ready_without_its_votes(patches: Patches) -> None:
     patches.replace(Readiness, "_awaits_votes", lambda self, waited_ms: False)
 
 
-@mutant("A restarted node is ready before it has its groups' writes.", ("A",), unseen_because=ONLY_SLOWER)
+@mutant(
+    "A restarted node is ready before it has its groups' writes.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER
+)
 def a_node_is_ready_before_it_catches_up(patches: Patches) -> None:
     patches.replace(Loads, "is_catching_up", lambda self: False)
 
 
-@mutant("A restarted node is ready while a cached DNS name hides a peer.", ("A",), unseen_because=ONLY_SLOWER)
+@mutant(
+    "A restarted node is ready while a cached DNS name hides a peer.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER
+)
 def a_node_does_not_outwait_dns(patches: Patches) -> None:
     patches.replace(Readiness, "_patience_ms", lambda self: PATIENCE_MS)
 
 
-@mutant("A stopping node keeps the lead until it is gone.", ("A",), unseen_because=ONLY_SLOWER)
+@mutant("A stopping node keeps the lead until it is gone.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER)
 def a_stopping_node_keeps_the_lead(patches: Patches) -> None:
     patches.replace(Groups, "hand_over", lambda self: True)
 

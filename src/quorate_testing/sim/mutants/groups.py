@@ -20,11 +20,11 @@ from quorate.replica.registers.tail_store import TailStore
 from quorate.values.registers.register_types import NO_BALLOT
 from quorate.values.registers.register_values import RegisterValue
 from quorate.values.transactions.protocol import RUN_BATCH
-from quorate_testing.sim.faults.kinds import BLACKOUT, FAILOVER, MEMBERSHIP
+from quorate_testing.sim.base.fault_kinds import BLACKOUT, FAILOVER, MEMBERSHIP
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registers import FAILOVERS, WHY, WIPED, with_registers
 from quorate_testing.sim.mutants.registry import mutant
-from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.transactions.features import APPENDS, BACKUP, CONTENTION, PIPELINES
 
 CHECKS: Final = ("serial", "bank", "atomic", "register")

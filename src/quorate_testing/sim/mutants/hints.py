@@ -8,13 +8,14 @@ from quorate.dynamo.handoff import Handoff
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.store.hints import HintStore
 from quorate.node.upkeep.repair.handoff import NodeHandoff
-from quorate_testing.sim.faults import DAYS, ONE_DOWN
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_kinds import DAYS, ONE_DOWN
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
-from quorate_testing.sim.options import SimOptions
 
 
-@mutant("A hint is deleted when it is sent, before the replica has it.", ("hint", "D"))
+@mutant("A hint is deleted when it is sent, before the replica has it.", ("hint", Check.LOST_WRITE))
 def a_hint_is_dropped_as_soon_as_it_is_sent(patches: Patches) -> None:
     def hand_over(self: Any, delivery: Any, stored_key: bytes, stored: bytes) -> None:
         self._storage.hints.remove_if_unchanged(stored_key, stored)
@@ -23,7 +24,7 @@ def a_hint_is_dropped_as_soon_as_it_is_sent(patches: Patches) -> None:
     genuine = patches.replace(Handoff, "_hand_over", hand_over)
 
 
-@mutant("A hint that was refused or not answered counts as delivered.", ("hint", "D"))
+@mutant("A hint that was refused or not answered counts as delivered.", ("hint", Check.LOST_WRITE))
 def a_failed_delivery_counts_as_success(patches: Patches) -> None:
     def settled(self: Any, delivery: Any, stored_key: bytes, stored: bytes, *, gone: bool) -> None:
         genuine(self, delivery, stored_key, stored, gone=True)
@@ -33,7 +34,7 @@ def a_failed_delivery_counts_as_success(patches: Patches) -> None:
 
 @mutant(
     "A hint that has changed during its delivery is deleted when the older version has arrived.",
-    ("hint", "D"),
+    ("hint", Check.LOST_WRITE),
     SimOptions(seconds=20, clients=12, keys=3, cold_keys=0, faults=("isolate", "kill", "partition", ONE_DOWN)),
     "the key must be written again during the delivery",
 )
@@ -59,19 +60,19 @@ def hints_wait_for_a_connection(patches: Patches) -> None:
     patches.replace(Handoff, "_wake_all", lambda self: None)
 
 
-@mutant("A fallback counts towards w, but is sent nothing.", ("W",))
+@mutant("A fallback counts towards w, but is sent nothing.", (Check.WRITE_QUORUM,))
 def a_put_keeps_no_hint_for_whom_it_misses(patches: Patches) -> None:
     patches.replace(PutOperation, "_send_hinted", lambda self, member, home: self.tally.on_acknowledged(member))
 
 
-@mutant("A second write for the same hint is lost.", ("W", "hint", "D"))
+@mutant("A second write for the same hint is lost.", (Check.WRITE_QUORUM, "hint", Check.LOST_WRITE))
 def a_second_write_for_a_home_is_not_merged_into_its_hint(patches: Patches) -> None:
     patches.replace(HintStore, "_merged", lambda self, key, old, new: old)
 
 
 @mutant(
     "Hints expire if their replica stays away.",
-    ("hint", "D"),
+    ("hint", Check.LOST_WRITE),
     SimOptions(seconds=30, faults=(DAYS, "isolate", "kill")),
     "a replica must be away for hours",
 )

@@ -14,11 +14,12 @@ from quorate.metadata import current_ring
 from quorate.metadata.paxos.chain import RingChain
 from quorate.node.admin.peers import known_incarnations
 from quorate.node.admin.peers.incarnations import Verdict
-from quorate_testing.sim.disk import SimEngine
-from quorate_testing.sim.faults import ALL_SET_BACK, DETACHED, SET_BACK
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_kinds import ALL_SET_BACK, DETACHED, SET_BACK
+from quorate_testing.sim.base.options import SimOptions
+from quorate_testing.sim.machine.disk import SimEngine
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
-from quorate_testing.sim.options import SimOptions
 
 _WHY: Final = "few faults restore a disk"
 
@@ -29,7 +30,7 @@ def trust_markers(patches: Patches) -> None:
 
 @mutant(
     "A store that was restored from a snapshot reuses version numbers.",
-    ("dot", "D"),
+    ("dot", Check.LOST_WRITE),
     SimOptions(seconds=20, faults=(SET_BACK,)),
     _WHY,
 )
@@ -39,7 +40,7 @@ def a_store_that_was_set_back_trusts_its_markers(patches: Patches) -> None:
 
 @mutant(
     "If all stores are restored from snapshots, they reuse version numbers.",
-    ("dot", "D"),
+    ("dot", Check.LOST_WRITE),
     SimOptions(seconds=20, faults=(ALL_SET_BACK,)),
     _WHY,
 )
@@ -49,7 +50,7 @@ def stores_that_were_all_set_back_trust_their_markers(patches: Patches) -> None:
 
 @mutant(
     "A store ignores what other members remember of it.",
-    ("dot", "D"),
+    ("dot", Check.LOST_WRITE),
     SimOptions(seconds=20, faults=(SET_BACK,)),
     _WHY,
 )
@@ -59,7 +60,7 @@ def the_members_memory_counts_for_nothing(patches: Patches) -> None:
 
 @mutant(
     "A member that was restored from a snapshot votes as if it remembered its earlier votes.",
-    ("ring", "plan", "M"),
+    ("ring", "plan", Check.METADATA),
     unseen_because="a disk must be restored between two decisions, while the other voter is away",
 )
 def a_voter_that_was_set_back_votes(patches: Patches) -> None:
@@ -68,7 +69,7 @@ def a_voter_that_was_set_back_votes(patches: Patches) -> None:
 
 @mutant(
     "Founding members that lost their disks start a new cluster.",
-    ("D", "R"),
+    (Check.LOST_WRITE, Check.STALE_READ),
     unseen_because="no fault wipes all founding members; a scenario covers it",
 )
 def refilled_founders_begin_anew(patches: Patches) -> None:

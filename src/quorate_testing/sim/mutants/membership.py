@@ -18,10 +18,11 @@ from quorate.node.queries.listing.scanner import Scanner
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
 from quorate.node.upkeep.tombstones.collector import TombstoneCollector
 from quorate.node.upkeep.tombstones.strays import Strays
-from quorate_testing.sim.faults import MEMBERSHIP
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_kinds import MEMBERSHIP
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
-from quorate_testing.sim.options import SimOptions
 
 CALM: Final = SimOptions(seconds=20, faults=(MEMBERSHIP,))
 ROUGH: Final = SimOptions(
@@ -34,7 +35,12 @@ _UNSEEN: Final = "nodes learn of a new ring within milliseconds; scenarios delay
 _WHY: Final = "members must change, which few seeds do by default"
 
 
-@mutant("Reads move to new members before these are filled.", ("Q", "R", "D"), CALM, _WHY)
+@mutant(
+    "Reads move to new members before these are filled.",
+    (Check.HANDOVER, Check.STALE_READ, Check.LOST_WRITE),
+    CALM,
+    _WHY,
+)
 def stages_do_not_wait_for_newcomers(patches: Patches) -> None:
     def may_advance(placements: Any, confirmed: Any, filled: Any, quorums: Any, down: Any = ()) -> Any:
         began = placements.transition.began
@@ -46,7 +52,7 @@ def stages_do_not_wait_for_newcomers(patches: Patches) -> None:
 
 @mutant(
     "A change of members continues before the old replicas have confirmed the previous stage.",
-    ("Q", "R", "D", "W"),
+    (Check.HANDOVER, Check.STALE_READ, Check.LOST_WRITE, Check.WRITE_QUORUM),
     LAGGING,
     "a replica must miss the new ring while others continue",
     _UNSEEN,
@@ -55,7 +61,9 @@ def stages_do_not_wait_for_confirmations(patches: Patches) -> None:
     patches.replace(advance, "_unconfirmed", lambda placements, confirmed, quorums: None)
 
 
-@mutant("A new member serves reads before it is filled.", ("Q", "R", "D"), CALM, _WHY)
+@mutant(
+    "A new member serves reads before it is filled.", (Check.HANDOVER, Check.STALE_READ, Check.LOST_WRITE), CALM, _WHY
+)
 def newcomers_serve_before_they_are_filled(patches: Patches) -> None:
     def on_ring(self: Any) -> None:
         genuine(self)
@@ -66,7 +74,7 @@ def newcomers_serve_before_they_are_filled(patches: Patches) -> None:
 
 @mutant(
     "Replicas execute requests of an older ring.",
-    ("Q", "R", "W", "D", "stray"),
+    (Check.HANDOVER, Check.STALE_READ, Check.WRITE_QUORUM, Check.LOST_WRITE, "stray"),
     LAGGING,
     "a coordinator must miss a new ring while its requests arrive",
     _UNSEEN,
@@ -77,7 +85,7 @@ def the_ring_version_is_ignored(patches: Patches) -> None:
 
 @mutant(
     "Replicas ignore the ring version of requests, and stages do not wait for confirmations.",
-    ("Q", "R", "W", "D", "stray"),
+    (Check.HANDOVER, Check.STALE_READ, Check.WRITE_QUORUM, Check.LOST_WRITE, "stray"),
     LAGGING,
     "a coordinator must miss two new rings while its requests arrive",
     _UNSEEN,
@@ -128,7 +136,7 @@ def a_ring_is_gone_by_before_it_is_durable(patches: Patches) -> None:
 
 @mutant(
     "A member deletes its records too early when it stops being a replica.",
-    ("stray", "W", "D", "R", "G"),
+    ("stray", Check.WRITE_QUORUM, Check.LOST_WRITE, Check.STALE_READ, Check.TOMBSTONES),
     CALM,
     _WHY,
 )
@@ -149,7 +157,7 @@ def what_goes_is_dropped_as_soon_as_it_is_not_read(patches: Patches) -> None:
 
 @mutant(
     "A member that is no longer a replica deletes its records without handing them over.",
-    ("stray", "D", "W"),
+    ("stray", Check.LOST_WRITE, Check.WRITE_QUORUM),
     ROUGH,
     _WHY,
 )
@@ -161,7 +169,7 @@ def the_source_deletes_without_handing_over(patches: Patches) -> None:
     patches.replace(Strays, "_ask_holders", ask_holders)
 
 
-@mutant("A member that is no longer a replica keeps its records forever.", ("C",), CALM, _WHY)
+@mutant("A member that is no longer a replica keeps its records forever.", (Check.CONVERGENCE,), CALM, _WHY)
 def what_is_kept_no_more_stays(patches: Patches) -> None:
     patches.replace(Strays, "_drops", lambda self, key: False)
 

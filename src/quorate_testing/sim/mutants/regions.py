@@ -11,18 +11,24 @@ from quorate.metadata import view as node_view
 from quorate.node.common.parts import cross_region as replication
 from quorate.node.common.parts.cross_region import CrossRegionReplication
 from quorate.node.upkeep.tombstones.collector import TombstoneCollector
-from quorate_testing.sim.faults import DAYS, REGION_CUT, REGION_DOWN
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_kinds import DAYS, REGION_CUT, REGION_DOWN
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.mutants.trees import stop_comparing
-from quorate_testing.sim.options import SimOptions
 
 _CUT: Final = SimOptions(seconds=20, regions=2, faults=(REGION_CUT, "kill"))
 _DAYS: Final = SimOptions(seconds=60, regions=2, faults=(DAYS,))
 _WHY: Final = "most seeds have one region"
 
 
-@mutant("With w=each, a write is acknowledged when it has been sent to the other regions.", ("W",), _CUT, _WHY)
+@mutant(
+    "With w=each, a write is acknowledged when it has been sent to the other regions.",
+    (Check.WRITE_QUORUM,),
+    _CUT,
+    _WHY,
+)
 def other_regions_are_not_awaited(patches: Patches) -> None:
     def send(
         self: Any, key: bytes, body: bytes, flags: int, placement: Any, done: Any = None, push: Any = None
@@ -34,7 +40,7 @@ def other_regions_are_not_awaited(patches: Patches) -> None:
     genuine = patches.replace(CrossRegionReplication, "send", send)
 
 
-@mutant("The replica that gets a write of another region does not pass it on.", ("W",), _CUT, _WHY)
+@mutant("The replica that gets a write of another region does not pass it on.", (Check.WRITE_QUORUM,), _CUT, _WHY)
 def writes_of_other_regions_are_not_passed_on(patches: Patches) -> None:
     def init(self: Any, *arguments: Any) -> None:
         genuine(self, *arguments)
@@ -43,7 +49,7 @@ def writes_of_other_regions_are_not_passed_on(patches: Patches) -> None:
     genuine = patches.replace(replication._PassedOn, "__init__", init)
 
 
-@mutant("Hints for another region expire if it stays away.", ("hint", "D"), _CUT, _WHY)
+@mutant("Hints for another region expire if it stays away.", ("hint", Check.LOST_WRITE), _CUT, _WHY)
 def hints_for_other_regions_expire(patches: Patches) -> None:
     def hand_over(self: Any, delivery: Any, stored_key: bytes, stored: bytes) -> None:
         if delivery.redirected and self._view.region_of[delivery.replica] != self._view.region:
@@ -54,7 +60,12 @@ def hints_for_other_regions_expire(patches: Patches) -> None:
     genuine = patches.replace(Handoff, "_hand_over", hand_over)
 
 
-@mutant("A tombstone is removed when the members of one region have confirmed it.", ("G", "Z"), _DAYS, _WHY)
+@mutant(
+    "A tombstone is removed when the members of one region have confirmed it.",
+    (Check.TOMBSTONES, Check.RESURRECTION),
+    _DAYS,
+    _WHY,
+)
 def one_region_confirms_a_collection(patches: Patches) -> None:
     def others(self: Any) -> list[int]:
         view = self._view
@@ -65,7 +76,7 @@ def one_region_confirms_a_collection(patches: Patches) -> None:
 
 @mutant(
     "Regions are not compared with each other.",
-    ("C", "D"),
+    (Check.CONVERGENCE, Check.LOST_WRITE),
     SimOptions(seconds=20, regions=2, faults=(REGION_DOWN, "kill", "power", "loss")),
     "a coordinator must die before another region has its writes",
 )
@@ -78,7 +89,12 @@ def regions_are_not_compared(patches: Patches) -> None:
     genuine = patches.replace(node_view, "place", place)
 
 
-@mutant("What another region does not acknowledge is forgotten, and nothing is compared.", ("C", "D"), _CUT, _WHY)
+@mutant(
+    "What another region does not acknowledge is forgotten, and nothing is compared.",
+    (Check.CONVERGENCE, Check.LOST_WRITE),
+    _CUT,
+    _WHY,
+)
 def writes_to_other_regions_are_sent_once(patches: Patches) -> None:
     def keep(self: Any, home: int, key: bytes, body: bytes, flags: int) -> None:
         self.ports.count("hints_lost")

@@ -15,10 +15,10 @@ from quorate.replica.registers.tail import numbered
 from quorate.replica.registers.tail_store import TailStore
 from quorate.values.registers import register_values
 from quorate.values.registers.register_types import Ballot
-from quorate_testing.sim.faults.kinds import FAILOVER
+from quorate_testing.sim.base.fault_kinds import FAILOVER
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
-from quorate_testing.sim.options import SimOptions
 
 with_registers: Final = partial(SimOptions, nodes=3, clients=1, keys=1, cold_keys=2, register_clients=6)
 CALM: Final = with_registers(seconds=2, faults=())

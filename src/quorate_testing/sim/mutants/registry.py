@@ -18,12 +18,12 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import CallerError
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
-from quorate_testing.sim.options import SimOptions
 
 SUBJECTS: Final = (
     "acknowledgements",
-    "answers",
+    "replies",
     "causality",
     "typed_values",
     "hints",

@@ -10,10 +10,11 @@ from quorate.metadata.current_ring import CurrentRing
 from quorate.metadata.paxos import proposer
 from quorate.metadata.paxos.acceptor import Acceptor
 from quorate.metadata.paxos.protocol import NO_BALLOT, majority
-from quorate_testing.sim.faults import MEMBERSHIP
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_kinds import MEMBERSHIP
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
-from quorate_testing.sim.options import SimOptions
 
 RIVALS: Final = SimOptions(
     nodes=3,
@@ -90,7 +91,7 @@ def half_of_the_voters_decide(patches: Patches) -> None:
 
 @mutant(
     "A member with a lost disk votes as if it remembered its earlier votes.",
-    ("ring", "plan", "Q", "R", "D"),
+    ("ring", "plan", Check.HANDOVER, Check.STALE_READ, Check.LOST_WRITE),
     SimOptions(seconds=40, clients=1, faults=(MEMBERSHIP, "wipe", "kill", "isolate", "partition", "pause")),
     "a disk must be lost during a decision",
     _UNSEEN,

@@ -8,9 +8,9 @@ from quorate.data.tables import completions, streams, writes
 from quorate.data.tables.catalog import Catalog
 from quorate.node.queries.indexes.entries import IndexEntries
 from quorate.node.queries.indexes.feed_list import Feed
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
-from quorate_testing.sim.options import SimOptions
 
 CALM: Final = SimOptions(workload="tables", seconds=4, nodes=3, regions=1, faults=())
 WHY: Final = "only this workload has tables, indexes and feeds"

@@ -19,10 +19,10 @@ from quorate.values.registers.register_values import RegisterValue
 from quorate.values.requests import PutRequest
 from quorate.values.transactions import intents
 from quorate.values.transactions.protocol import ABORTED, CHECK, OPEN, PREPARE, WRITE, CommitRequest
-from quorate_testing.sim.faults.kinds import BLACKOUT
+from quorate_testing.sim.base.fault_kinds import BLACKOUT
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
-from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.transactions.features import APPENDS, BACKUP, BANK, CONTENTION, FORCE
 
 _options: Final = partial(SimOptions, workload="transactions", nodes=5, clients=8, features=(APPENDS, CONTENTION))

@@ -11,10 +11,11 @@ from quorate.dynamo.store.journal import Journal
 from quorate.dynamo.store.records import RecordStore
 from quorate.dynamo.store.trees import Trees
 from quorate.replica.saved_trees import SavedTrees
-from quorate_testing.sim.faults import DAYS, MEMBERSHIP
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_kinds import DAYS, MEMBERSHIP
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
-from quorate_testing.sim.options import SimOptions
 
 
 def stop_comparing(patches: Patches) -> None:
@@ -23,14 +24,14 @@ def stop_comparing(patches: Patches) -> None:
     patches.replace(AntiEntropy, "wake", lambda self, peer: None)
 
 
-@mutant("Replicas are never compared in the background.", ("C",))
+@mutant("Replicas are never compared in the background.", (Check.CONVERGENCE,))
 def replicas_never_compare(patches: Patches) -> None:
     stop_comparing(patches)
 
 
 @mutant(
     "An exchange finds differences, but transfers nothing.",
-    ("C", "Q", "R", "D"),
+    (Check.CONVERGENCE, Check.HANDOVER, Check.STALE_READ, Check.LOST_WRITE),
     SimOptions(seconds=20, faults=(MEMBERSHIP,)),
     "only a new member shows it quickly; hints make other replicas equal",
 )
@@ -44,7 +45,7 @@ def an_exchange_moves_nothing(patches: Patches) -> None:
 
 @mutant(
     "A block of records is stored as if none of its keys existed.",
-    ("T", "D", "R"),
+    (Check.HASH_TREES, Check.LOST_WRITE, Check.STALE_READ),
     SimOptions(seconds=20, faults=(MEMBERSHIP,)),
     "blocks meet clients' writes while a new member is filled",
 )
@@ -54,7 +55,7 @@ def a_block_overwrites_what_is_there(patches: Patches) -> None:
 
 @mutant(
     "Exchanges transfer records in one direction only.",
-    ("C", "G"),
+    (Check.CONVERGENCE, Check.TOMBSTONES),
 )
 def exchanges_go_one_way(patches: Patches) -> None:
     async def give(self: Any, *rest: Any) -> None:
@@ -69,7 +70,7 @@ def exchanges_go_one_way(patches: Patches) -> None:
 
 @mutant(
     "Hash trees ignore deleted records.",
-    ("T", "C"),
+    (Check.HASH_TREES, Check.CONVERGENCE),
     SimOptions(seconds=30, faults=(DAYS, MEMBERSHIP)),
     "records are deleted only after `grace`, or when a node is no longer a replica",
 )
@@ -83,7 +84,7 @@ def trees_do_not_hear_of_removals(patches: Patches) -> None:
 
 @mutant(
     "While a hash tree is rebuilt, some writes are counted twice.",
-    ("T",),
+    (Check.HASH_TREES,),
     SimOptions(seconds=20, faults=("kill", "power")),
     "the hunt rebuilds the trees at each start",
 )
@@ -97,7 +98,7 @@ def the_walk_counts_again_what_writes_have_counted(patches: Patches) -> None:
 
 @mutant(
     "A start loads the checkpoints of the hash trees, but ignores the journal.",
-    ("T",),
+    (Check.HASH_TREES,),
     SimOptions(seconds=20, faults=("kill", "power")),
     "only a crash leaves rows in the journal",
 )
@@ -107,7 +108,7 @@ def the_journal_is_not_replayed(patches: Patches) -> None:
 
 @mutant(
     "A row of the journal is written one batch after its records.",
-    ("T",),
+    (Check.HASH_TREES,),
     SimOptions(seconds=20, faults=("kill", "power")),
     "a crash must come between the two batches",
 )

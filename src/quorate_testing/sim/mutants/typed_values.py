@@ -13,9 +13,9 @@ from quorate.values.crdt import missed_writes, writes
 from quorate.values.elements.elements import amount_in
 from quorate.values.elements.merge import place_of
 from quorate.values.versions import algebra
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
-from quorate_testing.sim.options import SimOptions
 
 TYPED = SimOptions(seconds=20, cell_clients=4)
 FEW = "only some seeds have clients that change typed values"

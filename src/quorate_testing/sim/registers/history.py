@@ -22,7 +22,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Outcome
+from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Outcome
 
 Kind = Literal["read", "write", "cas", "add"]
 READ: Final = "read"

@@ -33,7 +33,8 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.interface.store import Admin
-from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Outcome, Violation
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Outcome, Violation
 from quorate_testing.sim.registers.history import (
     CAS,
     LINEARIZABLE,
@@ -48,7 +49,7 @@ from quorate_testing.sim.registers.history import (
 from quorate_testing.sim.registers.search import STATES_MAX, search
 from quorate_testing.sim.registers.zones import judge_zones
 
-CHECK: Final = "M"
+CHECK: Final = Check.METADATA
 PLANS: Final = "the plan under way"
 """The name of the one register that is no bucket's property."""
 ORDERS_MAX: Final = 100_000

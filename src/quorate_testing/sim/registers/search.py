@@ -27,7 +27,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from quorate_testing.sim.history import OK, UNKNOWN
+from quorate_testing.sim.base.history import OK, UNKNOWN
 from quorate_testing.sim.registers.history import (
     ADD,
     ANYTHING,

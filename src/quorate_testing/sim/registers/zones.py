@@ -39,7 +39,7 @@ from itertools import pairwise
 
 import msgspec
 
-from quorate_testing.sim.history import UNKNOWN
+from quorate_testing.sim.base.history import UNKNOWN
 from quorate_testing.sim.registers.history import (
     CAS,
     LINEARIZABLE,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.tables.sdk import Document, Link, Sdk
 from quorate_testing.sim.transactions.dialogue import Table
 

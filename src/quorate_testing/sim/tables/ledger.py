@@ -15,8 +15,8 @@ from collections import Counter
 from typing import Any, Final
 
 from quorate.data.tables.table import bucket_of
-from quorate_testing.sim.history import FAILED, OK, Outcome
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.history import FAILED, OK, Outcome
+from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.tables.copies import FeedCopy, StreamCopy, name_of
 from quorate_testing.sim.tables.sdk import Document, Link, Sdk
 from quorate_testing.sim.transactions.dialogue import Table

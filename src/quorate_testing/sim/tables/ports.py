@@ -18,10 +18,10 @@ from quorate.data.session import Failed, Operation, Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.completions import Attempt
 from quorate.node.node import Node
-from quorate_testing.sim.cluster import Cluster
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.random_streams import SeededRng
+from quorate_testing.sim.base.trace import KIND_INVOKE, KIND_RESULT, Trace
+from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.tables.sdk import Document, FeedPage
-from quorate_testing.sim.trace import KIND_INVOKE, KIND_RESULT, Trace
 
 T = TypeVar("T")
 

@@ -11,7 +11,7 @@ from quorate.interface.store import KeysRequest
 from quorate.node.node import Node
 from quorate.values.indexes.declarations import FEED, Index, IndexChange
 from quorate.values.requests import PutRequest
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.tables.copies import FeedCopy
 from quorate_testing.sim.tables.ports import TablePorts
 from quorate_testing.sim.transactions.dialogue import Table

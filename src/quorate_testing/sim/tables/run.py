@@ -16,15 +16,15 @@ from quorate.data.tables.table import DESCRIPTION_KEY
 from quorate.interface.store import Admin
 from quorate.node.node import Node
 from quorate.values.indexes.declarations import IndexChange, feed_change
-from quorate_testing.sim.cluster import Cluster
-from quorate_testing.sim.faults.kinds import DAYS
-from quorate_testing.sim.faults.scene import Stakes
+from quorate_testing.sim.base.fault_kinds import DAYS
+from quorate_testing.sim.base.options import SimOptions
+from quorate_testing.sim.base.random_streams import SeededRng, Streams
+from quorate_testing.sim.base.trace import Trace
+from quorate_testing.sim.cluster.cluster import Cluster
+from quorate_testing.sim.faults.context import Stakes
 from quorate_testing.sim.mixed.operator import Reply, Stuck
-from quorate_testing.sim.options import SimOptions
-from quorate_testing.sim.random_streams import SeededRng, Streams
 from quorate_testing.sim.tables import ledger, profiles
 from quorate_testing.sim.tables.ports import TablePorts
-from quorate_testing.sim.trace import Trace
 from quorate_testing.sim.transactions.bursts import Bursts
 from quorate_testing.sim.transactions.dialogue import Table
 from quorate_testing.sim.transactions.phases import LIMIT_MS, Phases

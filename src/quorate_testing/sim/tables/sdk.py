@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple, Protocol
 
-from quorate_testing.sim.history import FAILED, OK, UNKNOWN
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN
+from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.transactions.dialogue import Answer, Table
 
 Document = dict[str, Any]

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from quorate_testing.sim.history import FAILED, OK, UNKNOWN
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN
+from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.transactions.dialogue import BUCKETS, Answer, Dialogue, Table, Words
 from quorate_testing.sim.transactions.serializability import Append, Read, Transaction, anomalies
 

@@ -18,8 +18,8 @@ from quorate.values.collections.merge import synced
 from quorate.values.intent_types import KeyName
 from quorate.values.pages.page_set import PageSet
 from quorate.values.transactions import intents
-from quorate_testing.sim.cluster import Cluster, Machine
-from quorate_testing.sim.faults.scene import Occurrence, Scene
+from quorate_testing.sim.cluster.cluster import Cluster, Machine
+from quorate_testing.sim.faults.context import Occurrence, Scene
 
 COPY_SPREADS_MS: Final = (5.0, 50.0, 400.0)
 """How far apart the nodes may make their copies."""

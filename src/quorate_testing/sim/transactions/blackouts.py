@@ -9,11 +9,11 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from quorate_testing.sim.faults.kinds import BLACKOUT
-from quorate_testing.sim.faults.scene import Occurrence
+from quorate_testing.sim.base.fault_kinds import BLACKOUT
+from quorate_testing.sim.faults.context import Occurrence
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.transactions.dialogue import Table
-from quorate_testing.sim.transactions.leftovers import members_with_needed_commit_records
+from quorate_testing.sim.transactions.intents import members_with_needed_commit_records
 
 PAUSE_MS: Final = 400.0
 """The mean time from a recovery to the next blackout."""

@@ -6,11 +6,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Final
 
-from quorate_testing.sim.cluster import Cluster
-from quorate_testing.sim.faults.scene import Stakes
-from quorate_testing.sim.history import History
-from quorate_testing.sim.random_streams import SeededRng, Streams
-from quorate_testing.sim.trace import Trace
+from quorate_testing.sim.base.history import History
+from quorate_testing.sim.base.random_streams import SeededRng, Streams
+from quorate_testing.sim.base.trace import Trace
+from quorate_testing.sim.cluster.cluster import Cluster
+from quorate_testing.sim.faults.context import Stakes
 from quorate_testing.sim.transactions.dialogue import Table
 
 CLIENTS_MIN, CLIENTS_MAX = 3, 8

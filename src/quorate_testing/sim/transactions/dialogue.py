@@ -8,8 +8,8 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import hiredis
 
-from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Outcome, Violation
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Outcome, Violation
+from quorate_testing.sim.base.random_streams import SeededRng
 
 T = TypeVar("T")
 Words = Sequence[str]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate_testing.sim.history import FAILED
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.history import FAILED
+from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.transactions.dialogue import Dialogue, Table, Words, spread
 
 CHECK: Final = "atomic"

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final, NamedTuple
 
-from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Outcome
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Outcome
+from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table, Words
 
 CHECK: Final = "pipeline"

@@ -7,15 +7,15 @@ from typing import Any, TypeVar
 
 from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.keyspace import split_name
-from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.base.random_streams import SeededRng, Streams
+from quorate_testing.sim.base.trace import KIND_INVOKE, KIND_RESULT, Trace
+from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.mixed.redis_port import UNKNOWN, RedisPorts
-from quorate_testing.sim.random_streams import SeededRng, Streams
-from quorate_testing.sim.trace import KIND_INVOKE, KIND_RESULT, Trace
 from quorate_testing.sim.transactions.bursts import Bursts
 from quorate_testing.sim.transactions.dialogue import LOST, YEAR_S, Dialogue, Table, Words, in_buckets
 from quorate_testing.sim.transactions.features import CONTENTION
-from quorate_testing.sim.transactions.games import choose_games
 from quorate_testing.sim.transactions.pipelines import Pipelines
+from quorate_testing.sim.transactions.scenarios import choose_games
 
 T = TypeVar("T")
 

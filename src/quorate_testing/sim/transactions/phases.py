@@ -7,25 +7,25 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 
-from quorate_testing.sim.changes import Changes
-from quorate_testing.sim.cluster import Cluster, add_counts
-from quorate_testing.sim.faults.kinds import MEMBERSHIP
+from quorate_testing.sim.base.fault_kinds import MEMBERSHIP
+from quorate_testing.sim.base.history import Violation
+from quorate_testing.sim.base.loop import VirtualLoop
+from quorate_testing.sim.base.options import Outcome, SimOptions
+from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.base.trace import Trace
+from quorate_testing.sim.checks.hash_trees import check_all_trees
+from quorate_testing.sim.cluster.cluster import Cluster, add_counts
+from quorate_testing.sim.cluster.swarm import choose
+from quorate_testing.sim.faults.bucket_settings import Tuning
+from quorate_testing.sim.faults.membership import Changes
 from quorate_testing.sim.faults.schedule import Faults
-from quorate_testing.sim.history import Violation
-from quorate_testing.sim.loop import VirtualLoop
+from quorate_testing.sim.machine.pages import paging
+from quorate_testing.sim.machine.slow_reads import has_slow_reads
 from quorate_testing.sim.mixed.operator import Operator, Stuck
-from quorate_testing.sim.observer import Observer
-from quorate_testing.sim.options import Outcome, SimOptions
-from quorate_testing.sim.pages import paging
-from quorate_testing.sim.random_streams import Streams
-from quorate_testing.sim.slow_reads import has_slow_reads
-from quorate_testing.sim.swarm import choose
-from quorate_testing.sim.trace import Trace
+from quorate_testing.sim.observers.observer import Observer
 from quorate_testing.sim.transactions.bursts import Bursts
-from quorate_testing.sim.transactions.deaths import Deaths
-from quorate_testing.sim.transactions.leftovers import leftovers
-from quorate_testing.sim.tree_check import check_all_trees
-from quorate_testing.sim.tuning import Tuning
+from quorate_testing.sim.transactions.coordinator_faults import Deaths
+from quorate_testing.sim.transactions.intents import leftovers
 
 L = TypeVar("L", bound=Bursts)
 

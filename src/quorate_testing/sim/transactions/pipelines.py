@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
-from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Outcome
-from quorate_testing.sim.random_streams import SeededRng
+from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Outcome
+from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.transactions.dialogue import Dialogue, Table, Words, spread
 
 CHECK: Final = "pipeline"

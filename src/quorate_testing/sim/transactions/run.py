@@ -11,10 +11,10 @@ from quorate.base.keyspace import split_name
 from quorate.interface.store import Admin, Remedy
 from quorate.values.expiry.key_epochs import lives
 from quorate.values.registers.registers import is_being_written
-from quorate_testing.sim.faults.kinds import BLACKOUT
-from quorate_testing.sim.history import Violation
+from quorate_testing.sim.base.fault_kinds import BLACKOUT
+from quorate_testing.sim.base.history import Violation
+from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mixed.operator import Stuck
-from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.transactions.backups import Backup, BackupRun
 from quorate_testing.sim.transactions.blackouts import Blackouts
 from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table, spread

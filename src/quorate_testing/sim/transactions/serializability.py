@@ -17,7 +17,7 @@ from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Outcome
+from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Outcome
 
 REAL_TIME: Final = "ended before the start of"
 

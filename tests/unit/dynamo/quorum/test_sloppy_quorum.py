@@ -16,7 +16,7 @@ from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
 from quorate.node.available.plain.replacing import PlainPut
 from quorate.values.requests import PutRequest
-from quorate_testing.sim.record_invariants import check
+from quorate_testing.sim.observers.record_invariants import check
 from tests.planted_bugs import caught
 from tests.unit.small_cluster import SmallCluster
 

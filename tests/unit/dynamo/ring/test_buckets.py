@@ -12,7 +12,7 @@ from quorate.dynamo.ring.buckets import (
     BucketTable,
     default_properties,
 )
-from quorate_testing.sim.cluster import table_with
+from quorate_testing.sim.cluster.cluster import table_with
 
 
 def quorum(table: BucketTable, bucket: bytes) -> tuple[int, int, int]:

@@ -15,7 +15,7 @@ from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.record import decode_record, encode_record
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT, Context
 from quorate.dynamo.versions.values import Values
-from quorate_testing.sim.record_invariants import check
+from quorate_testing.sim.observers.record_invariants import check
 
 KEY = b"\x00\x00\x01bk"
 

@@ -12,7 +12,7 @@ from quorate.dynamo.versions.version_vectors import BLOCK
 from quorate.values.versions.algebra import live_siblings, resolve_last_write_wins, sync, update
 from quorate.values.versions.attempts import has_ended, has_operation
 from quorate.values.versions.contexts import context_after, context_of, with_all_attempts
-from quorate_testing.sim.record_invariants import check
+from quorate_testing.sim.observers.record_invariants import check
 
 A, B = make_actor(1, 1), make_actor(2, 1)
 

@@ -1,0 +1,205 @@
+"""A few production nodes on a simulated network, disk and clock, for messages that no node would send.
+
+What `sim.cluster` has beside that, to judge honest histories, would take hostile records for broken promises.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from quorate.base.failure import Failure
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.base.node_ports import Ports
+from quorate.base.options import NodeOptions
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.ring.buckets import BucketTable, copies_for
+from quorate.dynamo.ring.transition import staged
+from quorate.interface.reports.activity import NodeHistory
+from quorate.interface.reports.command_log import CommandLog
+from quorate.metadata.contents import ClusterMetadata, to_value
+from quorate.metadata.placement.create import create_ring
+from quorate.node.admin.reports.activity_survey import ActivityReports
+from quorate.node.admin.reports.relay import CommandRelay
+from quorate.node.node import Node
+from quorate.values.requests import PutRequest
+from quorate_testing.fuzz.findings import Faults
+from quorate_testing.sim.base.layout import CLUSTER_ID, make_member
+from quorate_testing.sim.base.loop import Process, VirtualLoop
+from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.base.trace import Trace
+from quorate_testing.sim.machine.clocks import MachineClock
+from quorate_testing.sim.machine.disk import Disk
+from quorate_testing.sim.network.network import Network
+
+PARTITIONS: Final = 32
+WHOLE_LIMIT_MS: Final = 60_000
+CALL_LIMIT_MS: Final = 20_000
+"""A request that fails is repeated for so long: nodes may still be getting over what they were told."""
+HINTS_LIMIT_MS: Final = 60_000
+STEP_MS: Final = 50.0
+HINTED_KEYS: Final = 12
+
+
+class Machine:
+    """What outlives a node's process."""
+
+    def __init__(self, number: int, loop: VirtualLoop, streams: Streams) -> None:
+        self.own = make_member(number)
+        self.disk = Disk(loop, streams.stream("disk", number))
+        self.clock = MachineClock(loop, 1.0, 0.0, 1e6 * number)
+        self.newborn = False
+        self.starts = 0
+        self.process: Process | None = None
+        self.node: Node | None = None
+
+
+class World:
+    """Nodes 1 to `size`, and what may be asked of them whatever they were sent."""
+
+    def __init__(self, seed: int, faults: Faults, size: int = 4) -> None:
+        self.faults = faults
+        self.streams = Streams(seed)
+        self.loop = VirtualLoop()
+        self.network = Network(self.loop, self.streams, Trace(), [])
+        members = [make_member(number) for number in range(1, size + 1)]
+        ring = staged(create_ring(CLUSTER_ID, members, PARTITIONS, copies_for(size)))
+        self.founding = to_value(ClusterMetadata(ring, BucketTable(copies_for(size))).at_level(FEATURE_LEVEL_MAX), 0)
+        self.machines = {number: Machine(number, self.loop, self.streams) for number in range(1, size + 1)}
+        for number in self.machines:
+            self.network.add(number)
+        for number in self.machines:
+            self.start(number)
+        self._keys = 0
+
+    def start(self, number: int) -> None:
+        """Start a process on what the disk holds."""
+        machine = self.machines[number]
+        machine.starts += 1
+        process = machine.process = Process(self.loop)
+        engine = machine.disk.open(process)
+        transport = self.network.transport(number, process, machine.clock)
+
+        def boot() -> None:
+            rng = self.streams.stream("node", number, machine.starts)
+            options = NodeOptions(anti_entropy_interval_ms=2_000, sweep_interval_ms=60_000, scrub_interval_ms=60_000)
+            ports = Ports(number, engine, transport, machine.clock, process, rng, options)
+            node = machine.node = Node(
+                ports, founding=self.founding, own=machine.own, newborn=False, new_cluster=machine.starts == 1
+            )
+            ActivityReports(node.coordinator, CommandLog(), lambda _: NodeHistory([], [], None))
+            CommandRelay(node.coordinator, lambda _, reply: reply(b""))
+            transport.attach(node)
+            node.start(lambda: None)
+
+        process.call_soon(boot)
+
+    def kill(self, number: int) -> None:
+        """End a process; its disk keeps what was written."""
+        machine = self.machines[number]
+        assert machine.process is not None
+        machine.process.kill()
+        machine.node = None
+        self.network.process_died(number, False)
+
+    def node(self, number: int) -> Node:
+        found = self.machines[number].node
+        assert found is not None, "it runs"
+        return found
+
+    def advance(self, milliseconds: float) -> None:
+        """Let time pass. An exception that comes out of a callback ends only that callback, as in production."""
+        end_us = self.loop.now_us + int(milliseconds * 1000)
+        while True:
+            try:
+                self.loop.run_until(end_us)
+                return
+            except Exception as error:
+                self.faults.raised(error)
+
+    def wait_until(self, holds: Callable[[], bool], limit_ms: float) -> bool:
+        """Let time pass until `holds`; false if it does not within the limit."""
+        for _ in range(int(limit_ms / STEP_MS)):
+            if holds():
+                return True
+            self.advance(STEP_MS)
+        return holds()
+
+    # --- what must be so, whatever was sent ---
+
+    def whole(self) -> bool:
+        """Do all nodes serve, and use each other?"""
+        for number, machine in self.machines.items():
+            node = machine.node
+            if node is None or node.read_only_mode.reason or not node.serves:
+                return False
+            if not all(node.reachable(other) for other in self.machines if other != number):
+                return False
+        return True
+
+    def check(self, restarted: Sequence[int]) -> None:
+        """All nodes serve, hints go home, and these nodes come back from their disks. What does not is a fault."""
+        self.faults.context = f"check at {self.loop.now_us / 1e6:.1f} s"
+        self._expect_service("after hostile messages")
+        for number in restarted:
+            self.kill(number)
+            self.advance(2_000)
+            writer = next(other for other in self.machines if other != number)
+            for _ in range(HINTED_KEYS):
+                self._write(writer)
+            self.start(number)
+            self._expect_service(f"after a restart of n{number}")
+            if not self.wait_until(lambda: not self.hints(), HINTS_LIMIT_MS):
+                self.faults.add(f"hints stay where they are: {self.hints()}")
+
+    def hints(self) -> dict[int, dict[int, int]]:
+        """Holder → home → how many hints."""
+        nodes = {number: machine.node for number, machine in self.machines.items()}
+        return {
+            number: {home: count.hints for home, count in node.storage.hints.by_replica.items()}
+            for number, node in nodes.items()
+            if node is not None and node.storage.hints.by_replica
+        }
+
+    def _expect_service(self, when: str) -> None:
+        if not self.wait_until(self.whole, WHOLE_LIMIT_MS):
+            reasons = {
+                number: "down" if machine.node is None else machine.node.read_only_mode.reason or machine.node.lacking()
+                for number, machine in self.machines.items()
+            }
+            self.faults.add(f"not all nodes serve {when}: {reasons}")
+        for number in self.machines:
+            key = self._write(number)
+            other = number % len(self.machines) + 1
+            found = self._asked(lambda reply, at=other, key=key: self.node(at).get(GetRequest(b"b", key), reply))  # type: ignore[misc]
+            if not isinstance(found, GetResult) or [sibling.value for sibling in found.siblings] != [key]:
+                self.faults.add(f"a get {when} gives {_shown(found)}")
+
+    def _write(self, number: int) -> bytes:
+        """Put a key that nobody has used, through this node; returns it."""
+        self._keys += 1
+        key = b"checked-%d" % self._keys
+        found = self._asked(lambda reply: self.node(number).put(PutRequest(b"b", key, key), reply))
+        if not isinstance(found, PutResult):
+            self.faults.add(f"a put fails: {_shown(found)}")
+        return key
+
+    def _asked(self, ask: Callable[[Callable[[Any], None]], None]) -> Any:
+        """The answer, or the last failure if there is none but those."""
+        answers: list[Any] = []
+        ends_us = self.loop.now_us + CALL_LIMIT_MS * 1000
+        while self.loop.now_us < ends_us:
+            answers.clear()
+            try:
+                ask(answers.append)
+            except Exception as error:
+                self.faults.raised(error)
+            self.wait_until(lambda: bool(answers), 2_000)
+            if answers and not isinstance(answers[0], Failure):
+                return answers[0]
+            self.advance(250)
+        return answers[0] if answers else None
+
+
+def _shown(result: object) -> str:
+    return f"{result.kind}: {result.message}" if isinstance(result, Failure) else type(result).__name__

@@ -1,0 +1,1 @@
+"""What every part of the simulator shares: virtual time, random streams, options, the trace and the history."""

@@ -1,0 +1,41 @@
+"""The names of the checks. `docs/internals/simulator.md` explains each one.
+
+Released JSON reports identify some checks by a short code, so `Violation.check` keeps these codes. Source code and
+printed messages use the names.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+
+class Check:
+    """The code of each check whose code is not its name."""
+
+    LOST_WRITE: Final = "D"
+    RESURRECTION: Final = "Z"
+    WRITE_ORDER: Final = "O"
+    NOT_FOUND: Final = "N"
+    STALE_READ: Final = "R"
+    FAILED_WRITE: Final = "F"
+    WRITE_QUORUM: Final = "W"
+    AVAILABILITY: Final = "A"
+    CONVERGENCE: Final = "C"
+    TOMBSTONES: Final = "G"
+    LISTING: Final = "L"
+    METADATA: Final = "M"
+    PLACEMENT: Final = "P"
+    HANDOVER: Final = "Q"
+    HASH_TREES: Final = "T"
+    READ_YOUR_WRITES: Final = "S-RYW"
+    MONOTONIC_READS: Final = "S-MR"
+    MONOTONIC_WRITES: Final = "S-MW"
+    WRITES_FOLLOW_READS: Final = "S-WFR"
+
+
+_NAMES: Final = {code: name.lower().replace("_", "-") for name, code in vars(Check).items() if name.isupper()}
+
+
+def check_name(code: str) -> str:
+    """Return the name to print for `Violation.check`, such as "lost-write" for "D"."""
+    return _NAMES.get(code, code)

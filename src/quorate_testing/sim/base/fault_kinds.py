@@ -1,0 +1,87 @@
+"""The names of all kinds of faults, without any of the code behind them: options and commands need only these.
+
+Two are changes that operators make while everything else goes wrong: of the membership, and of buckets' properties.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from quorate_testing.sim.base.random_streams import Streams
+
+ONE_DOWN: Final = "one down"
+DAYS: Final = "days"
+BIT_FLIP: Final = "bit flip"
+BAD_BLOCK: Final = "bad block"
+BLACKOUT: Final = "blackout"
+FAILOVER: Final = "failover"
+REBOOT_TWO: Final = "reboot two"
+SLOW_HOST: Final = "slow host"
+LOST_HOST: Final = "lost host"
+DISK_FULL: Final = "disk full"
+DISK_ERROR: Final = "disk error"
+READ_ONLY: Final = "read only"
+MEMBERSHIP: Final = "membership"
+SET_BACK: Final = "set back"
+ALL_SET_BACK: Final = "all set back"
+DETACHED: Final = "detached volume"
+PROPERTIES: Final = "properties"
+REGION_CUT: Final = "region cut"
+REGION_DOWN: Final = "region down"
+OF_REGIONS: Final = (REGION_CUT, REGION_DOWN)
+"""Only where there are several."""
+
+KINDS: Final = (
+    "kill",
+    "power",
+    "crash loop",
+    "restart",
+    "wipe",
+    "homes",
+    "partition",
+    "one way",
+    "isolate",
+    "reset",
+    "slow link",
+    "slow node",
+    "loss",
+    "duplication",
+    "reordering",
+    "pause",
+    "clock jump",
+    "slow disk",
+    "ring",
+    "bridge",
+    "flap",
+    ONE_DOWN,
+    DAYS,
+    BIT_FLIP,
+    DISK_FULL,
+    DISK_ERROR,
+    READ_ONLY,
+    MEMBERSHIP,
+    SET_BACK,
+    ALL_SET_BACK,
+    DETACHED,
+    PROPERTIES,
+    *OF_REGIONS,
+)
+"""Those that a run draws from by default."""
+OF_HOSTS: Final = (BLACKOUT, REBOOT_TWO, SLOW_HOST, LOST_HOST)
+ALL_KINDS: Final = (*KINDS, BAD_BLOCK, FAILOVER, *OF_HOSTS)
+SETS: Final = {"none": (), "default": KINDS, "hosts": OF_HOSTS}
+"""Names that `--faults` accepts for several kinds at once."""
+
+
+def enabled(kinds: Sequence[str], streams: Streams) -> list[str]:
+    """Which of `kinds` may occur with this seed: about half of them, or the one that was asked for.
+
+    Failovers come on top of that choice.
+    """
+    is_single = len([kind for kind in kinds if kind != FAILOVER]) == 1
+    return [
+        kind
+        for kind in ALL_KINDS
+        if kind in kinds and (is_single or kind == FAILOVER or streams.stream("faults", "enabled", kind).chance(0.5))
+    ]

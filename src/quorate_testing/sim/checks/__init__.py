@@ -1,0 +1,1 @@
+"""Checks of the guarantees: each one inspects a history or a cluster, and returns violations."""

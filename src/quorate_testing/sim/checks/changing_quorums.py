@@ -1,0 +1,47 @@
+"""The check R for buckets whose n, r and w change: each read knows what was acknowledged before.
+
+Every request takes the r or w that the bucket says at that moment, and R+W>N at every moment, so a strict read meets
+every strict write, whatever has changed between them. Excused is what was lost legitimately or collected meanwhile, but
+not by a wiped disk, which must have been filled before it counts.
+"""
+
+from __future__ import annotations
+
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.history import Ack, History, ReadEntry, Violation, WriteEntry, covers
+from quorate_testing.sim.checks.not_found import between
+from quorate_testing.sim.observers.observer import Observer
+from quorate_testing.sim.observers.tombstones import Graves
+
+
+def check_changing_buckets(history: History, observer: Observer, graves: Graves) -> list[Violation]:
+    """Violations of R by requests that left r and w to their bucket."""
+    acks: dict[bytes, list[tuple[WriteEntry, Ack]]] = {}
+    for write in history.writes:
+        if write.strict and not write.w:
+            acks.setdefault(write.storage_key, []).extend((write, ack) for ack in write.acks)
+    wipes = set(history.wipes_us)
+    losses = [time_us for time_us in history.losses_us if time_us not in wipes]
+    violations = []
+    for read in history.reads:
+        if read.r or not read.strict:
+            continue
+        damages = history.key_losses_us.get(read.storage_key, [])
+        for write, ack in acks.get(read.storage_key, []):
+            if ack.completed_us >= read.invoked_us:
+                continue
+            if any(between(times, ack.invoked_us, read.completed_us) for times in (losses, damages)):
+                continue
+            dots = observer.acked_dots(write, ack.clock)
+            known = len(dots) != 1 or covers(read.clock, dots[0])
+            if not known and not graves.excuses(read.storage_key, dots[0], read.completed_us):
+                violations.append(_violation(read, write, ack))
+    return violations
+
+
+def _violation(read: ReadEntry, write: WriteEntry, ack: Ack) -> Violation:
+    return Violation(
+        Check.STALE_READ,
+        f"a read of {read.storage_key!r} with the bucket's r, from {read.invoked_us} to {read.completed_us} µs, does "
+        f"not know write #{write.number}, acknowledged at {ack.completed_us} µs with the bucket's w",
+    )

@@ -1,0 +1,67 @@
+"""The check N: "not found" is only said by those who can know.
+
+A read with R that finds no value asked R replicas of the key. If H of them held an acknowledged write when it was
+acknowledged, and R + H > N, one of those R knows it: the answer's clock covers it, or the answer is false. This holds
+in every bucket, also where fallbacks help to find values.
+
+A disk that was wiped excuses nothing if H is at least the bucket's w, since the new disk must have been filled before
+it counts. Other losses do: a machine that lost power may lack its last writes, and nobody tells it."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable
+
+from quorate.dynamo.versions.record import Dot, VersionVector
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.history import Ack, History, ReadEntry, Violation, WriteEntry, covers
+
+
+def check_not_found(
+    history: History,
+    dots_of: Callable[[WriteEntry, VersionVector], list[Dot]],
+    n: int,
+    w: int,
+    excused: Callable[[bytes, Dot, int], bool] = lambda key, dot, until_us: False,
+) -> list[Violation]:
+    """`dots_of(write, clock)`: the dots that an acknowledgement with this clock vouches for; `w`: the bucket's.
+    `excused(key, dot, until_us)`: it may have been collected before that time."""
+    acks: dict[bytes, list[tuple[WriteEntry, Ack]]] = {}
+    for write in history.writes:
+        acks.setdefault(write.storage_key, []).extend((write, ack) for ack in write.acks if ack.write_replicas)
+    wipes = set(history.wipes_us)
+    losses = [time_us for time_us in history.losses_us if time_us not in wipes]
+    violations = []
+    for read in history.reads:
+        if read.siblings or not read.r:
+            continue
+        damages = history.key_losses_us.get(read.storage_key, [])
+        for write, ack in acks.get(read.storage_key, []):
+            if ack.completed_us >= read.invoked_us or read.r + ack.write_replicas <= n:
+                continue
+            lost = [losses, damages] if ack.write_replicas >= w else [history.losses_us, damages]
+            if any(between(times, ack.invoked_us, read.completed_us) for times in lost):
+                continue
+            dots = dots_of(write, ack.clock)
+            if (
+                len(dots) == 1
+                and not covers(read.clock, dots[0])
+                and not excused(read.storage_key, dots[0], read.completed_us)
+            ):
+                violations.append(_violation(read, write, ack, dots[0]))
+    return violations
+
+
+def between(times_us: list[int], first_us: int, last_us: int) -> bool:
+    """Is any of these times, which ascend, within these two?"""
+    place = bisect_left(times_us, first_us)
+    return place < len(times_us) and times_us[place] <= last_us
+
+
+def _violation(read: ReadEntry, write: WriteEntry, ack: Ack, dot: Dot) -> Violation:
+    return Violation(
+        Check.NOT_FOUND,
+        f"a read of {read.storage_key!r} with r={read.r}, from {read.invoked_us} to {read.completed_us} µs, found "
+        f"nothing, and does not know {dot} of write #{write.number}, which {ack.write_replicas} replicas held at "
+        f"{ack.completed_us} µs",
+    )

@@ -1,0 +1,45 @@
+"""The check P: whoever is read for a key is on as many hosts as there are replicas, if there are so many hosts.
+
+Two copies on one machine are one copy on the day on which it burns (SOSP 2007, §6.2). It is judged of every ring that
+the cluster comes to rest on; while a plan is under way, each of its sides is such a ring. And the copies that nobody
+has asked for must be as many as the hosts suggest.
+"""
+
+from __future__ import annotations
+
+from quorate.dynamo.ring.buckets import copies_for
+from quorate.dynamo.ring.transition import StagedRing
+from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.placement.joint import JointPlacements
+from quorate.metadata.placement.regions import members_by_region
+from quorate.metadata.plans.succession import hosts_of
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.history import Violation
+
+
+def check_placement(ring: StagedRing, n: int) -> list[Violation]:
+    """Violations by this ring, for buckets of `n` replicas."""
+    if ring.transition is not None:
+        return []
+    hosts = {member.number: member.host for member in ring.members}
+    violations = []
+    for region, members in members_by_region(ring.members).items():
+        if len({member.host for member in members}) < n:
+            continue
+        placements = JointPlacements(ring, region)
+        for partition in range(len(ring.owners)):
+            replicas = placements.of(partition, n).read_replicas
+            if len({hosts[number] for number in replicas}) < n:
+                message = f"partition {partition} is on {replicas}, of which some share a host ({ring.version})"
+                violations.append(Violation(Check.PLACEMENT, message))
+    return violations
+
+
+def check_copies(metadata: ClusterMetadata) -> list[Violation]:
+    """Violations by a cluster that has more hosts than copies."""
+    hosts, copies = hosts_of(metadata.ring.members), metadata.buckets.copies
+    if metadata.ring.transition is not None or copies >= copies_for(hosts):
+        return []
+    return [
+        Violation(Check.PLACEMENT, f"there are {hosts} hosts, and n is {copies} by itself ({metadata.ring.version})")
+    ]

@@ -1,0 +1,57 @@
+"""Nodes that want to join a simulated cluster: they have no process here, only what they say about themselves."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+
+from quorate.dynamo.versions.record import VersionVector
+from quorate.interface.store import MembershipChange
+from quorate.metadata.messages import Candidacy
+from quorate.metadata.placement.regions import members_by_region
+from quorate.node.node import Node
+from quorate_testing.sim.base.layout import REGIONS, Layout, make_member
+from quorate_testing.sim.base.random_streams import SeededRng
+from quorate_testing.sim.cluster.cluster import Cluster
+
+REGION_NODES_MAX = 3
+MEMBERS_LEFT_MIN = 3
+"""By a region that leaves."""
+
+
+class Candidates:
+    """By their names."""
+
+    def __init__(self, layout: Layout) -> None:
+        self._regions = REGIONS[: len(layout.regions)] or ("",)
+        self._region_of: dict[str, str] = {}
+
+    def another(self, region: str | None = None) -> str:
+        """The name of one more, in this region or in any."""
+        number = len(self._region_of) + 1
+        self._region_of[f"c{number}"] = self._regions[number % len(self._regions)] if region is None else region
+        return f"c{number}"
+
+    def introduce(self, node: Node, names: Iterable[str]) -> None:
+        """These speak to `node`."""
+        for name in names:
+            own = make_member(int(name[1:]) + 100, self._region_of[name])
+            fields = {field: getattr(own, field) for field in Candidacy.__struct_fields__ if hasattr(own, field)}
+            node.on_candidacy(Candidacy(**{**fields, "name": name, "software": "", "engine": ""}), lambda reply: None)
+
+
+def region_plan(
+    rng: SeededRng, cluster: Cluster, candidates: Candidates, promised: Callable[[], Mapping[bytes, VersionVector]]
+) -> tuple[MembershipChange, list[int], list[str]] | None:
+    """(the change, who leaves, who joins) for a whole region; None if the one that would leave has data that no other
+    has yet. `promised`: storage key → a clock that covers what is acknowledged."""
+    regions = members_by_region(cluster.ring.members)
+    missing = [region for region in REGIONS if region not in regions]
+    size, region, joins = 1 + rng.below(REGION_NODES_MAX), rng.choice(list(regions)), rng.chance(0.6)
+    if missing and (joins or len(regions) == 1):
+        names = [candidates.another(missing[0]) for _ in range(size)]
+        return MembershipChange("join", region=missing[0]), [], names
+    leaving = [member.number for member in regions[region]]
+    others = [member.number for member in cluster.ring.members if member.number not in leaving]
+    if len(others) < MEMBERS_LEFT_MIN or not cluster.copies.hold_all(promised(), others):
+        return None
+    return MembershipChange("leave", region=region), leaving, []

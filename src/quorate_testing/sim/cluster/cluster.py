@@ -1,0 +1,544 @@
+"""A whole cluster of production nodes: machines that start, die and come back, on one network and one virtual time.
+
+A `Machine` is what outlives its node's process: a disk, two clocks, a number. `Cluster` starts and stops machines and
+knows which records lie on which of them, for the checkers and for faults that must stay within what was promised.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import cached_property
+
+from msgspec import UNSET
+from msgspec.structs import asdict, replace
+
+from quorate.base.errors import StorageError
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.base.keyspace import canonical_name, slot_of_name, split_storage_key, storage_key
+from quorate.base.members import Member
+from quorate.base.node_ports import Ports
+from quorate.base.options import NodeOptions
+from quorate.base.ports import Space
+from quorate.dynamo.ring.buckets import EACH, BucketProperties, BucketSettings, BucketTable
+from quorate.dynamo.ring.transition import StagedRing, staged
+from quorate.dynamo.versions.record import Context, VersionVector, decode_record
+from quorate.metadata.contents import ClusterMetadata, to_value
+from quorate.metadata.paxos.ledger import Memory
+from quorate.metadata.paxos.protocol import RingValue
+from quorate.node.node import Node
+from quorate.values.pages.page_set import PageSet
+from quorate_testing.sim.base.layout import Layout, make_ring
+from quorate_testing.sim.base.loop import Process, VirtualLoop
+from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.base.trace import Trace
+from quorate_testing.sim.machine.clocks import MachineClock
+from quorate_testing.sim.machine.disk import Disk, Picture, SimEngine
+from quorate_testing.sim.machine.pages import written_pages
+from quorate_testing.sim.network.network import Network
+from quorate_testing.sim.network.transport import SimTransport
+from quorate_testing.sim.observers.copies import Copies
+from quorate_testing.sim.observers.observer import Observer
+from quorate_testing.sim.observers.rings import Rings
+from quorate_testing.sim.observers.tombstones import Graves
+
+LOSS_REACH_US = 30_000_000
+"""What a disk lost this long ago at most may have been acknowledged, or counted as held, before."""
+
+
+class Machine:
+    """One member: its hardware, and the present incarnation of its process, if any."""
+
+    def __init__(
+        self, number: int, own: Member, founding: RingValue, newborn: bool, disk: Disk, clock: MachineClock
+    ) -> None:
+        """`founding`, `newborn`: what its directory tells its first incarnation (see `Node`)."""
+        self.number = number
+        self.own = own
+        self.founding = founding
+        self.newborn = newborn
+        self.served = False
+        """It was ready once: an empty disk has lost something."""
+        self.gone = False
+        """It was removed from the cluster, or is about to be and will not run again: nothing starts it by itself."""
+        self.owes = False
+        """It was removed with its whole region, and others may lack what it has: it is started again until it ends."""
+        self.disk = disk
+        self.clock = clock
+        self.incarnations = 0
+        self.node: Node | None = None
+        self.process: Process | None = None
+        self.engine: SimEngine | None = None
+        self.ready = False
+        """The node said that it takes requests."""
+        self.lost_us = -1
+        """When the disk last lost something that the durability mode does not promise to keep; -1: never."""
+        self.forgetful = False
+        """Its disk was wiped, and its votes with it; nobody has looked since whether it recovers them."""
+        self.votes_lost = False
+        """It may have forgotten what it has accepted or promised as a replica of keys without conflicts."""
+        self.emptied = False
+        """Its disk was wiped, and it has not been seen to drop its note of that since."""
+        self.set_back = False
+        """Its disk was set back to an older state: it may hold what was deleted and collected since."""
+        self.held = False
+        """A fault keeps it down on purpose: nothing else starts it."""
+        self.damaged: dict[bytes, tuple[int, bytes]] = {}
+        """Storage key → (when a bit of it was last flipped, what is there since)."""
+
+    @property
+    def returns(self) -> bool:
+        """Is it down, and started again by itself?"""
+        return not self.up and (self.owes or not self.gone)
+
+    @property
+    def up(self) -> bool:
+        return self.process is not None and self.process.alive
+
+    @property
+    def serves(self) -> bool:
+        """Does its process take requests, writes too?"""
+        return self.ready and self.node is not None and not self.node.read_only_mode.reason
+
+    def is_emptied(self) -> bool:
+        if self.emptied and self.up and self.ready and self.node is not None:
+            self.emptied = bool(self.node.storage.emptied.version)
+        return self.emptied
+
+    @property
+    def broken(self) -> bool:
+        """Has a write or a sync failed in the life of its present process, which takes no writes from then on?"""
+        return self.up and self.engine is not None and self.engine.broken is not None
+
+
+class Cluster:
+    """All machines, the network between them, and the ring that they share."""
+
+    def __init__(
+        self,
+        *,
+        nodes: int,
+        defaults: BucketProperties,
+        loop: VirtualLoop,
+        streams: Streams,
+        trace: Trace,
+        observer: Observer,
+        options: NodeOptions | None = None,
+        layout: Layout | None = None,
+        table: BucketTable | None = None,
+        skew_ms: float = 200.0,
+        level: int = 0,
+        may_upgrade: bool = False,
+        slow_reads: bool = False,
+    ) -> None:
+        """`table`: what buckets declare at first, if that is not `defaults` for all. `skew_ms`: how far a clock may be
+        off. `level`: the feature level; 0 for the highest. With `may_upgrade`, some seeds then begin one lower."""
+        self.loop = loop
+        self._skew_ms, self._slow_reads = skew_ms, slow_reads
+        self.defaults = defaults
+        self.observer = observer
+        self.options = options or NodeOptions()
+        if slow_reads:  # The workloads have few keys, which would all fit in the cache.
+            self.options = replace(self.options, record_cache_bytes=0)
+        self._days_ms = 0
+        self.clock_moves = 0
+        """How often a wall clock was moved."""
+        self.reached: dict[str, int] = {}
+        """What the processes that have ended had counted."""
+        self.streams = streams
+        self.layout = layout or Layout()
+        numbers = list(range(1, nodes + 1))
+        founding_ring = make_ring(nodes, defaults.n, self.layout)
+        metadata = ClusterMetadata(staged(founding_ring), table or table_with(defaults))
+        self._choose_level(level, may_upgrade)
+        self.founding = to_value(metadata.at_level(self.level), 0)
+        self.rings = Rings(self.founding, lambda: loop.now_us)
+        self.rings.gone_by_now = self._gone_by_now
+        self.network = Network(loop, streams, trace, [])
+        self.machines: dict[int, Machine] = {}
+        self._disks: dict[int, Disk] = {}
+        for number in numbers:
+            self.add(founding_ring.member(number), self.founding, newborn=False)
+        self.copies = self._make_copies()
+        self.graves = self._make_graves(observer)
+        self._make_hooks()
+
+    @cached_property
+    def pins(self) -> bool:
+        """True if the workload should use `placement=together`."""
+        return self.streams.stream("placement").chance(0.25)
+
+    def _choose_level(self, level: int, may_upgrade: bool) -> None:
+        self.upgrades = may_upgrade and not level and self.streams.stream("upgrade").chance(0.2)
+        """True if the workload should raise the feature level while it runs."""
+        self.level = max(level, FEATURE_LEVEL_MIN) if level else FEATURE_LEVEL_MAX - self.upgrades
+
+    def placement_of(self, bucket: str) -> dict[str, str]:
+        """The `placement` that a workload gives a bucket, or with "" the defaults. Empty for most seeds."""
+        return {"placement": "together"} if self.pins and self.streams.stream("placement", bucket).chance(0.5) else {}
+
+    def _make_copies(self) -> Copies:
+        return Copies(
+            self._disks,
+            read=self.rings.replicas,
+            all_replicas=self.rings.all_replicas,
+            staying=self.rings.staying,
+            region_of=lambda number: self.machines[number].own.region,
+            synced=self.defaults.durability == "fsync",
+        )
+
+    def _make_graves(self, observer: Observer) -> Graves:
+        """What has been collected, judged by where each record lies."""
+        graves = observer.graves = Graves(
+            horizon_ms=lambda: self.latest_wall_ms() - self.options.grace_ms + self.options.clock_skew_max_ms,
+            now_us=lambda: self.loop.now_us,
+            replicas=self.replicas,
+            known=self._known,
+        )
+        graves.homes_of = self._homes_of
+        graves.set_back = lambda member: self.machines[member].set_back
+        graves.homes_of_late = self.rings.homes_without
+        graves.has_left = lambda number: all(member.number != number for member in self.ring.members)
+        graves.on_removed = observer.collected
+        observer.other_hints = lambda member, home, key: self.copies.hinted_clock(member, key, home)
+        return graves
+
+    def _make_hooks(self) -> None:
+        """What others want to hear of."""
+        self.on_ending: Callable[[Machine], None] = lambda machine: None
+        """Called with a machine whose process is about to end, while everything is as it was."""
+        self.on_death: Callable[[int], None] = lambda number: None
+        """Called with the number of a machine whose process has just ended."""
+        self.on_disk_failed: Callable[[Machine, StorageError], None] = lambda machine, error: None
+        """Called when a write or a sync has failed, for the first time in the life of a process."""
+        self.on_disk_filled: Callable[[Machine], None] = lambda machine: None
+        """Called when there is hardly any room on a disk any more."""
+        self.on_departed: Callable[[int, bool], None] = lambda number, has_failed: None
+        """Called when a machine's node has left the cluster and has ended. `has_failed`: its store took no writes."""
+
+    def add(self, own: Member, founding: RingValue, newborn: bool = True) -> None:
+        """A machine for a member; `founding` is a ring that contains it."""
+        number = own.number
+        distances_ms = {
+            other: self.layout.distance_ms(own.region, machine.own.region) for other, machine in self.machines.items()
+        }
+        self.network.add(number, distances_ms)
+        machine = self.machines[number] = self._make_machine(own, founding, newborn)
+        machine.clock.jump(self._days_ms)
+        self._disks[number] = machine.disk
+
+    def _make_machine(self, own: Member, founding: RingValue, newborn: bool) -> Machine:
+        number = own.number
+        rng = self.streams.stream("machine", number)
+        clock = MachineClock(
+            self.loop,
+            rate=1.0 + rng.uniform(-200e-6, 200e-6),
+            wall_offset_ms=rng.uniform(-self._skew_ms, self._skew_ms),
+            monotonic_offset_ms=rng.uniform(0.0, 1e9),
+        )
+        disk = Disk(self.loop, self.streams.stream("disk", number), self.observer.of_member(number))
+        if self._slow_reads:
+            disk.read_ms, disk.cached_rows = rng.choice((0.3, 1.0, 5.0)), rng.choice((4, 16, 64))
+        machine = Machine(number, own, founding, newborn, disk, clock)
+        disk.on_failed = lambda error: self.on_disk_failed(machine, error)
+        return machine
+
+    def start(self, number: int) -> None:
+        """Start a new incarnation of this member's process on what its disk holds.
+
+        It ends at once if the disk fails, since no store can be opened then; who mends the disk starts it again.
+        """
+        machine = self.machines[number]
+        assert not machine.up, "one process a machine"
+        if machine.disk.failing:
+            return
+        machine.incarnations += 1
+        process = Process(self.loop, machine.clock.rate)
+        engine = machine.disk.open(process)
+        transport: SimTransport = self.network.transport(number, process, machine.clock)
+        machine.process, machine.engine = process, engine
+
+        def boot() -> None:
+            node = Node(
+                Ports(
+                    number=number,
+                    engine=engine,
+                    transport=transport,
+                    clock=machine.clock,
+                    scheduler=process,
+                    rng=self.streams.stream("node", number, machine.incarnations),
+                    options=self.options,
+                ),
+                founding=machine.founding,
+                own=machine.own,
+                newborn=machine.newborn,
+                new_cluster=not machine.served,
+                on_departed=lambda: process.call_soon(lambda: self._departed(machine)),
+            )
+            machine.newborn = False
+            machine.node = node
+            self._watch_rings(number, node)
+            self._watch_puts(node)
+            transport.attach(node)
+            node.start(lambda: self._ready(machine, process))
+
+        process.call_soon(boot)
+
+    def _watch_puts(self, node: Node) -> None:
+        """Take note of what each put's second round is to replace."""
+
+        def noted(key: bytes, body: bytes, told: Context) -> None:
+            self.observer.second_round(key, decode_record(body).siblings[0].dot, told.clock)
+
+        node.coordinator.on_second_round = noted
+
+    def _watch_rings(self, number: int, node: Node) -> None:
+        """Take note, before the node's parts do, of each ring that it goes by."""
+        keeper = node.rings
+        tell = keeper.on_adopted
+
+        def adopted() -> None:
+            self.rings.adopted(number, keeper.chain.confirmed)
+            tell()
+
+        keeper.on_adopted = adopted
+        self.rings.adopted(number, keeper.chain.confirmed)
+
+    def _departed(self, machine: Machine) -> None:
+        machine.gone, machine.owes = True, False
+        has_failed = machine.broken
+        self.stop(machine.number)
+        self.on_departed(machine.number, has_failed)
+
+    def _ready(self, machine: Machine, process: Process) -> None:
+        assert machine.process is process, "only the present incarnation becomes ready"
+        machine.ready = machine.served = True
+
+    def stop(self, number: int) -> None:
+        """End the process the way its operator would: what is queued is written, the store is closed."""
+        machine = self.machines[number]
+        if machine.node is not None and machine.engine is not None:
+            machine.node.stop()
+            machine.engine.close()
+        self._end(machine, silently=False)
+
+    def kill(self, number: int) -> None:
+        """End the process at once. Its operating system lives on and keeps what was written."""
+        self._end(self.machines[number], silently=False)
+
+    def lose_power(self, number: int, loses_all: bool = False) -> int:
+        """Stop the whole machine. Returns how many unsynced batches are gone."""
+        machine = self.machines[number]
+        self._end(machine, silently=True)
+        if self.defaults.durability == "os":
+            machine.lost_us = self.loop.now_us
+            machine.votes_lost = True
+        machine.forgetful = True  # Until its peers have vouched for it.
+        return machine.disk.lose_power(loses_all)
+
+    def wipe(self, number: int) -> None:
+        """Stop the process and give the machine an empty disk."""
+        machine = self.machines[number]
+        self._end(machine, silently=False)
+        machine.lost_us = self.loop.now_us
+        machine.forgetful = machine.emptied = machine.votes_lost = True
+        self.rings.forget(number)
+        machine.disk.wipe()
+        machine.damaged.clear()
+
+    def set_back(self, number: int, picture: Picture, restarted: bool) -> None:
+        """Stop the process, if it runs, and have its disk as it was; its machine is `restarted`, or was up."""
+        machine = self.machines[number]
+        if machine.up:
+            self._end(machine, silently=False)
+        machine.lost_us = self.loop.now_us
+        machine.forgetful = machine.set_back = machine.votes_lost = True
+        self.rings.forget(number)
+        self.graves.forget(number)
+        machine.disk.set_back(picture, restarted)
+        machine.damaged.clear()
+
+    def damage(self, number: int, stored_key: bytes, bit: int, space: Space = Space.DATA) -> None:
+        """Flip a bit of a record, or of a hint, on this machine's disk."""
+        machine = self.machines[number]
+        machine.disk.flip(stored_key, bit, space)
+        if space == Space.DATA:
+            machine.damaged[stored_key] = (self.loop.now_us, machine.disk.values[Space.DATA][stored_key])
+            machine.votes_lost = True
+
+    def still_damaged(self, stored_key: bytes) -> int:
+        """On how many machines the damaged bytes of a record still lie: their nodes may not know yet, and may
+        acknowledge, from what they remember, that they hold what they held."""
+        return sum(
+            stored_key in machine.damaged and self.stored(number, stored_key) == machine.damaged[stored_key][1]
+            for number, machine in self.machines.items()
+        )
+
+    def _end(self, machine: Machine, silently: bool) -> None:
+        process = machine.process
+        assert process is not None and process.alive, "it must run to be ended"
+        self.on_ending(machine)
+        process.kill()
+        machine.ready = False
+        if machine.node is not None:
+            add_counts(self.reached, counters_of(machine.node))
+        machine.node = None
+        self.network.process_died(machine.number, silently)
+        self.on_death(machine.number)
+
+    def counters(self) -> dict[str, int]:
+        """What all nodes have counted, including the processes that have ended."""
+        sums = dict(self.reached)
+        for machine in self.machines.values():
+            if machine.node is not None:
+                add_counts(sums, counters_of(machine.node))
+        return dict(sorted(sums.items()))
+
+    def whole(self) -> bool:
+        """Is every member ready, running, told of the ring, and connected to every other?"""
+        members = self.awaited()
+        for number in members:
+            machine = self.machines.get(number)
+            if machine is None or not machine.ready or machine.process is None:
+                return False
+            if machine.process.paused_until_us > self.loop.now_us or not self._told(machine):
+                return False
+            transport = self.network.transport_of(number)
+            if not all(transport.connected(other) for other in members if other != number):
+                return False
+        return True
+
+    def awaited(self) -> list[int]:
+        """The members of the newest ring that have not stopped for good."""
+        ring = self.ring
+        stopped = ring.transition.stopped if ring.transition is not None else []
+        return [member.number for member in ring.members if member.number not in stopped]
+
+    def present(self) -> list[int]:
+        """All machines but those that were removed."""
+        return [number for number, machine in self.machines.items() if not machine.gone]
+
+    @staticmethod
+    def _told(machine: Machine) -> bool:
+        return machine.node is not None and machine.node.view.serves
+
+    def _gone_by_now(self) -> list[int]:
+        members = {member.number: True for member in self.ring.members}
+        return [
+            machine.node.view.version
+            for number, machine in self.machines.items()
+            if number in members and machine.node is not None
+        ]
+
+    def remembers(self, number: int) -> bool:
+        """Does this member know what it has voted for, so that it counts where votes are recovered?"""
+        machine = self.machines[number]
+        if machine.forgetful and machine.node is not None:
+            rings = machine.node.rings
+            if rings.doubted or rings.chain.memory in (Memory.LOST, Memory.ABSTAINING):
+                return False
+            if rings.chain.memory is Memory.FOUNDING:  # Until it finds out that others remember more.
+                return rings.chain.ring.version + 1 >= self.ring.version
+            machine.forgetful = False
+        return not machine.forgetful
+
+    def bootstrap(self) -> dict[int, int]:
+        """Member → how many partitions it is still being filled with, or 1 if it is fenced; others are left out."""
+        found: dict[int, int] = {}
+        for number in self.awaited():
+            machine = self.machines[number]
+            node = machine.node if machine.node is not None else None
+            if node is not None and (node.bootstrap.partitions or node.read_only_mode.reason):
+                found[number] = max(1, len(node.bootstrap.partitions))
+        return found
+
+    filling = bootstrap  # The name that an example of 0.10 uses.
+
+    # Clocks.
+
+    def jump(self, number: int, by_ms: float) -> None:
+        """Move the wall clock of one machine."""
+        self.clock_moves += 1
+        self.machines[number].clock.jump(by_ms)
+
+    @property
+    def days_ms(self) -> int:
+        """How much time was skipped so far."""
+        return self._days_ms
+
+    def pass_days(self, by_ms: int) -> None:
+        """So much time passes for all machines at once, in which nothing happened but that disks were written."""
+        self._days_ms += by_ms
+        for number, machine in self.machines.items():
+            self.jump(number, by_ms)
+            machine.disk.write_back()
+
+    def earliest_wall_ms(self) -> int:
+        return min(machine.clock.wall_ms() for machine in self.machines.values())
+
+    def latest_wall_ms(self) -> int:
+        return max(machine.clock.wall_ms() for machine in self.machines.values())
+
+    # What lies where.
+
+    def written_pages(self) -> PageSet:
+        return written_pages(
+            [machine.disk for machine in self.machines.values()],
+            [machine.node for machine in self.machines.values() if machine.node is not None],
+        )
+
+    def locate(self, bucket: bytes, key: bytes) -> bytes:
+        """The storage key of a key."""
+        slot = slot_of_name(canonical_name(bucket, key))
+        return storage_key(self.ring.partition_of_slot(slot), bucket, key)
+
+    def replicas(self, stored_key: bytes, region: str = "") -> tuple[int, ...]:
+        """Who is read for a key, by the newest ring that any node goes by, where clients of `region` read it."""
+        return self.rings.replicas(stored_key, region)
+
+    def _homes_of(self, number: int, stored_key: bytes) -> tuple[int, ...]:
+        """Who keeps a key by the ring that this member goes by."""
+        node = self.machines[number].node
+        if node is None:
+            return self.rings.write_replicas(stored_key)
+        partition, bucket, _ = split_storage_key(stored_key)
+        return node.view.bucket(bucket).placements[partition].all_replicas
+
+    @property
+    def ring(self) -> StagedRing:
+        """The newest that any node goes by."""
+        return self.rings.ring
+
+    def _known(self, number: int, stored_key: bytes) -> VersionVector | None:
+        """What a disk knows of a key; None if it lost data a moment ago, and had known more."""
+        return None if self.lost_lately(number, stored_key) else self.copies.knows(number, stored_key)
+
+    def lost_lately(self, number: int, stored_key: bytes) -> bool:
+        """Did this disk lose everything, or this key, not longer ago than a message may be under way?"""
+        machine = self.machines[number]
+        damaged_us = machine.damaged.get(stored_key, (-LOSS_REACH_US, b""))[0]
+        lost_us = machine.lost_us if machine.lost_us >= 0 else -LOSS_REACH_US
+        return self.loop.now_us - max(lost_us, damaged_us) < LOSS_REACH_US
+
+    def stored(self, number: int, stored_key: bytes) -> bytes | None:
+        """The envelope on this member's disk."""
+        return self.machines[number].disk.values[Space.DATA].get(stored_key)
+
+
+def add_counts(sums: dict[str, int], counts: Mapping[str, int]) -> None:
+    """Add `counts` to `sums`."""
+    for what, times in counts.items():
+        sums[what] = sums.get(what, 0) + times
+
+
+def counters_of(node: Node) -> dict[str, int]:
+    """Event → how often this incarnation of a node has counted it."""
+    return node.ports.counters
+
+
+def table_with(defaults: BucketProperties) -> BucketTable:
+    """Return a table whose defaults are explicitly set to `defaults`."""
+    settings = {name: value for name, value in asdict(defaults).items() if value is not UNSET}
+    settings.pop("pinned_to", None)
+    if settings.pop("every_region", False):
+        settings["w"] = EACH
+    return BucketTable(defaults=BucketSettings(**settings))

@@ -1,0 +1,190 @@
+"""What each seed chooses by itself: the size of its cluster, the options of its nodes, the properties of its buckets.
+
+Swarm testing: a run with one fixed configuration, or with everything switched on, hides what other mixtures would show.
+So every seed draws its own, from a stream of its own; what `SimOptions` names is not drawn. Which faults occur, and how
+often, is drawn in `faults`; who asks what, and how hurried, in `workload` and `client`.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from quorate.base.limits import KIB, MIB
+from quorate.base.options import NodeOptions
+from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings, BucketTable, Durability, copies_for
+from quorate_testing.sim.base.buckets import (
+    BUCKET_CHANGING,
+    BUCKET_ELEMENTS,
+    BUCKET_EXPIRING,
+    BUCKET_LAST_WRITE_WINS,
+    BUCKET_SIBLINGS,
+    BUCKETS,
+)
+from quorate_testing.sim.base.fault_kinds import BLACKOUT, LOST_HOST, MEMBERSHIP, PROPERTIES, enabled
+from quorate_testing.sim.base.layout import REGIONS, Layout
+from quorate_testing.sim.base.options import ELEMENT_CLIENTS_MAX, SimOptions
+from quorate_testing.sim.base.random_streams import SeededRng, Streams
+
+CLIENTS_MIN, CLIENTS_MAX = 3, 8
+PARTITIONS: tuple[int, ...] = (16, 32, 32, 64)
+MEMBERS_ON_SHARED_HOSTS_MIN = 5
+"""With fewer members, two on each host, there were not as many hosts as replicas."""
+NODES: tuple[int, ...] = (3, 4, 5, 5, 5, 6, 7)
+ELEMENTS_SHARE = 0.2
+"""Of the seeds that have clients which count and change sets, if the options do not ask for them."""
+BURSTS_SHARE = 0.3
+"""Of the seeds in which requests come in bursts, and even a single one makes a batch."""
+REGIONS_SHARE = 0.2
+"""Of the seeds whose members are in several regions."""
+REGION_NODES: tuple[int, ...] = (1, 2, 3, 3, 3)
+DISTANCES_MS = (20.0, 150.0)
+CALM_MS = 3_000
+HOURS_MS = 3_600_000
+GRACES_MS = (HOURS_MS // 6, 24 * HOURS_MS)
+EXCHANGE_INTERVALS_MS = (2_000, 10_000)
+SWEEP_INTERVAL_MS = 6_000
+COLLECT_QUIET_MS = 8_000
+"""Longer than the deadlines of the simulated clients and of hints: no message is under way for longer."""
+HOMES_AWAITED_MS = (HOURS_MS, 3_000)
+JOURNALS_BYTES = (8_192, 65_536, NodeOptions().journal_bytes_max)
+CACHES_BYTES = (64 * MIB, 64 * MIB, 16 * KIB)
+"""In some seeds nodes read nearly everything from their disks."""
+WHOLE_RECORDS_BYTES = (0, 200, 4 * KIB)
+"""From which size on replicas get only what has changed. Records are small here, so the usual limit changes nothing."""
+
+
+class Choices(msgspec.Struct, frozen=True):
+    """One seed's configuration."""
+
+    nodes: int
+    defaults: BucketProperties
+    options_of_nodes: NodeOptions
+    next_day: bool
+    """Does `grace` pass once after everything has healed?"""
+    calm_ms: int
+    """How long clients go on after the faults have stopped."""
+    strict_buckets: tuple[bytes, ...]
+    last_write_wins: tuple[bytes, ...]
+    """The buckets with that resolution; the others keep siblings."""
+    clients: int
+    skewed: bool
+    """Are some keys used more often than others?"""
+    large_values: bool
+    all_replicas: int
+    """Clients that change lifetimes."""
+    layout: Layout
+    cell_clients: int = 0
+    register_clients: int = 0
+    changing: tuple[bytes, ...] = ()
+    """Buckets whose n, r and w change."""
+    every_region: tuple[bytes, ...] = ()
+    """Buckets with w=each."""
+    grows: bool = False
+    """Does the cluster begin as one node, and get its copies with its hosts?"""
+
+    @property
+    def table(self) -> BucketTable | None:
+        """What buckets declare at first, if that is not `defaults` for all."""
+        if not self.grows:
+            return None
+        return BucketTable(copies_for(1), BucketSettings(durability=self.defaults.durability))
+
+
+def choose(streams: Streams, options: SimOptions) -> Choices:
+    """The configuration of the seed that `streams` belong to."""
+    rng = streams.stream("options")
+    durability: Durability = options.durability or ("fsync" if rng.chance(0.5) else "os")
+    options_of_nodes = _options_of_nodes(rng, has_bursts(streams, options))
+    next_day = rng.chance(0.3)
+    calm_ms = CALM_MS if rng.chance(0.5) else 0
+    strict: tuple[bytes, ...] = (rng.choice((BUCKET_SIBLINGS, BUCKET_LAST_WRITE_WINS)),)
+    if rng.chance(0.5):
+        strict += (BUCKET_EXPIRING,)
+    last_write_wins: tuple[bytes, ...] = (BUCKET_LAST_WRITE_WINS, BUCKET_EXPIRING)[: 1 + rng.chance(0.5)]
+    nodes = options.nodes or rng.choice(NODES)
+    regions, distances_ms = _regions(streams.stream("options", "regions"), options)
+    changing, grows = _changing(streams, options, bool(regions))
+    strict += tuple(bucket for bucket in changing if bucket == BUCKET_CHANGING)
+    of_elements = streams.stream("options", "cells")
+    cell_clients = 1 + of_elements.below(ELEMENT_CLIENTS_MAX) if of_elements.chance(ELEMENTS_SHARE) else 0
+    strict += (BUCKET_ELEMENTS,) if of_elements.chance(0.5) else ()
+    last_write_wins += (BUCKET_ELEMENTS,) if of_elements.chance(0.3) else ()
+    nodes = 1 if grows else sum(regions) or nodes
+    layout = _layout(streams.stream("options", "layout"), nodes, LOST_HOST in enabled(options.faults, streams))
+    if regions:
+        layout = msgspec.structs.replace(layout, members_on_host=1, regions=regions, distances_ms=distances_ms)
+    of_clients = streams.stream("options", "clients")
+    clients = CLIENTS_MIN + of_clients.below(CLIENTS_MAX - CLIENTS_MIN + 1)
+    n = min(3, max(regions, default=nodes))
+    quorum = n // 2 + 1
+    return Choices(
+        nodes=nodes,
+        defaults=BucketProperties(n=n, r=quorum, w=quorum, durability=durability),
+        options_of_nodes=options_of_nodes,
+        next_day=next_day,
+        calm_ms=calm_ms,
+        strict_buckets=strict,
+        last_write_wins=last_write_wins,
+        clients=options.clients or clients,
+        skewed=of_clients.chance(0.3),
+        large_values=of_clients.chance(0.25),
+        all_replicas=int(of_clients.chance(0.4)),
+        layout=layout,
+        cell_clients=options.cell_clients or cell_clients,
+        register_clients=options.register_clients,
+        changing=changing,
+        every_region=(BUCKET_LAST_WRITE_WINS,) if streams.stream("options", "w=each").chance(0.3) and regions else (),
+        grows=grows,
+    )
+
+
+def _changing(streams: Streams, options: SimOptions, regions: bool) -> tuple[tuple[bytes, ...], bool]:
+    """(buckets whose n, r and w change, does the cluster grow from one node?)"""
+    kinds = enabled(options.faults, streams)
+    if PROPERTIES not in kinds:
+        return (), False
+    grows = MEMBERSHIP in kinds and not (options.nodes or regions) and streams.stream("options", "growth").chance(0.3)
+    return (BUCKET_CHANGING, *BUCKETS) if grows else (BUCKET_CHANGING,), grows
+
+
+def _regions(rng: SeededRng, options: SimOptions) -> tuple[tuple[int, ...], tuple[float, ...]]:
+    """(how many members each region has, how far they are apart); nothing, if there is one."""
+    several, count = rng.chance(REGIONS_SHARE), rng.choice((2, 2, 3))
+    if options.regions or options.nodes or options.mutant:
+        several, count = options.regions > 1, options.regions
+    sizes = [rng.choice(REGION_NODES) for _ in REGIONS]
+    distances_ms = tuple(rng.uniform(*DISTANCES_MS) for _ in REGIONS)
+    return (tuple(sizes[:count]) if several else ()), distances_ms
+
+
+def _layout(rng: SeededRng, nodes: int, wants_workers: bool) -> Layout:
+    shared = (rng.chance(0.3) or wants_workers) and nodes >= MEMBERS_ON_SHARED_HOSTS_MIN
+    return Layout(rng.choice(PARTITIONS), members_on_host=2 if shared else 1, zones=rng.choice((1, 1, 2, 3)))
+
+
+def durability_of(streams: Streams, options: SimOptions) -> Durability:
+    """For the mixed and buckets workloads. Their blackouts take unsynced writes only with `fsync`."""
+    needs_syncs = BLACKOUT in options.faults and streams.stream("options", "durability").chance(0.7)
+    return options.durability or ("fsync" if needs_syncs else "os")
+
+
+def has_bursts(streams: Streams, options: SimOptions) -> bool:
+    """A planted bug is either in batches or in single requests, and its hunt runs the code that has it."""
+    if options.mutant:
+        return "batch" in options.mutant
+    return streams.stream("options", "batches").chance(BURSTS_SHARE)
+
+
+def _options_of_nodes(rng: SeededRng, bursts: bool) -> NodeOptions:
+    return NodeOptions(
+        batch_requests_min=1 if bursts else 2,
+        grace_ms=rng.choice(GRACES_MS),
+        whole_record_bytes_max=rng.choice(WHOLE_RECORDS_BYTES),
+        record_cache_bytes=rng.choice(CACHES_BYTES),
+        anti_entropy_interval_ms=rng.choice(EXCHANGE_INTERVALS_MS),
+        hint_home_awaited_ms=rng.choice(HOMES_AWAITED_MS),
+        journal_bytes_max=rng.choice(JOURNALS_BYTES),
+        sweep_interval_ms=SWEEP_INTERVAL_MS,
+        scrub_interval_ms=SWEEP_INTERVAL_MS,
+        collect_quiet_ms=COLLECT_QUIET_MS,
+    )

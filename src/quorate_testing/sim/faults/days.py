@@ -1,0 +1,195 @@
+"""Days: the wall clocks of all machines move on together while hardly any other time passes.
+
+What is bound to `grace` cannot be met in a virtual minute. So time is skipped: the clients rest until nothing is under
+way that a day would have ended, and then every wall clock jumps by the same amount. In most stories somebody is away
+meanwhile, for just below or just above `grace`: one node, a rack, or all but one; killed, stopped, or running and cut
+off from the others. Clients go on between two jumps, and delete what those who are away still have.
+
+Nothing may be lost by that, and nothing may come back. A story waits only until no process is
+paused, since a message in its memory would be a day old and not know it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Protocol
+
+from quorate_testing.sim.base.random_streams import SeededRng
+from quorate_testing.sim.cluster.cluster import Cluster
+from quorate_testing.sim.faults.context import Stakes
+
+QUIET_MS = 6_000
+"""Longer than any deadline between nodes, and than a broken connection stays unnoticed."""
+POLL_MS = 250
+PATIENCE_POLLS = 80
+CALM_MS = 30_000
+"""As long as it takes to find what is dead, to prove it and to remove it."""
+AROUND_MS = 90_000
+"""Just below and just above `grace`: further off than clocks may be apart."""
+
+
+class Clients(Protocol):
+    """What faults need from a workload."""
+
+    def stakes(self) -> Stakes: ...
+
+    def rest(self) -> None:
+        """Send no new requests until `resume`."""
+
+    def quiet(self) -> bool:
+        """True if the clients rest, and no request is under way."""
+
+    def resume(self) -> None: ...
+
+
+class Days:
+    """One story at a time."""
+
+    def __init__(self, cluster: Cluster, workload: Clients) -> None:
+        self._cluster = cluster
+        self._workload = workload
+        self._note: Callable[[str, str], None] = lambda kind, what: None
+        self._afterwards: Callable[[], None] | None = None
+        self._rng: SeededRng | None = None
+        self._generation = 0
+        self._cut: list[tuple[int, int]] = []
+        """Links that are blocked by the story: (source, target)."""
+        self.running = False
+        """A story is being told."""
+        self.skipping = False
+        """Other faults must wait."""
+
+    def begin(
+        self, rng: SeededRng, note: Callable[[str, str], None], afterwards: Callable[[], None] | None = None
+    ) -> str:
+        """Tell a story; returns what it will be, in words. `note(kind, what)` tells of what comes of it.
+
+        `afterwards` is called when everybody is back and what was deleted before has been collected.
+        """
+        assert not self.running
+        self._note = note
+        self._afterwards = afterwards
+        self.running = True
+        self._rng = rng
+        whole = self._cluster.options.grace_ms
+        total_ms = rng.choice((whole // 2, whole - AROUND_MS, whole + AROUND_MS, whole + AROUND_MS, 2 * whole))
+        first_ms = int(total_ms * rng.choice((1.0, 1.0, 0.3, 0.6)))
+        away = self._choose_absent(rng)
+        how = self._send_away(rng, away) if away else ""
+        steps = [first_ms, total_ms - first_ms] if first_ms < total_ms else [total_ms]
+        self._after(rng.uniform(500.0, 6_000.0), lambda: self._rest(steps, away))
+        names = ", ".join(f"n{number}" for number in away)
+        return f"{total_ms // 1000} s in {len(steps)} steps, {f'{names} {how}' if away else 'all present'}"
+
+    def _choose_absent(self, rng: SeededRng) -> list[int]:
+        """Nobody, one, those of one region or zone, or any others; somebody is always left."""
+        machines = self._cluster.machines
+        drawn = rng.sample(list(machines), len(machines))  # Drawn before it is known who runs.
+        how, share = rng.random(), rng.random()
+        up = [number for number in drawn if machines[number].up]
+        if how < 0.2 or len(up) < 2:
+            return []
+        if how < 0.5:
+            return up[:1]
+        own, regions = machines[up[0]].own, self._cluster.layout.regions
+        rack = [
+            number
+            for number in up
+            if (machines[number].own.region == own.region if regions else machines[number].own.zone == own.zone)
+        ]
+        if how < 0.7 and len(rack) < len(up):
+            return sorted(rack)
+        return sorted(up[: 1 + int(share * (len(up) - 1))])
+
+    def _send_away(self, rng: SeededRng, away: Collection[int]) -> str:
+        cluster = self._cluster
+        if rng.chance(0.3):
+            for number in away:
+                for other in cluster.machines:
+                    if other not in away:
+                        self._cut += [(number, other), (other, number)]
+            for link in self._cut:
+                cluster.network.block(*link)
+            return "cut off"
+        stopped = rng.chance(0.3)
+        for number in away:
+            cluster.machines[number].held = True
+            cluster.stop(number) if stopped else cluster.kill(number)
+        return "stopped" if stopped else "killed"
+
+    def abandon(self) -> None:
+        """No further steps; whoever was kept away may come back."""
+        self._generation += 1
+        self._end()
+
+    def _end(self) -> None:
+        self.running = self.skipping = False
+        self._workload.resume()
+        for machine in self._cluster.machines.values():
+            machine.held = False
+        cut, self._cut = self._cut, []
+        for link in cut:
+            self._cluster.network.unblock(*link)
+
+    def _after(self, delay_ms: float, step: Callable[[], None]) -> None:
+        generation = self._generation
+        self._cluster.loop.after_ms(delay_ms, lambda: step() if generation == self._generation else None)
+
+    def _rest(self, steps: list[int], away: list[int]) -> None:
+        self.skipping = True
+        self._workload.rest()
+        self._await_quiet(steps, away, PATIENCE_POLLS, QUIET_MS // POLL_MS)
+
+    def _await_quiet(self, steps: list[int], away: list[int], polls: int, quiet: int) -> None:
+        """Wait until clients have rested for `quiet` polls, and nobody else is down or paused."""
+        if polls and (not self._workload.quiet() or not self._others_run(away)):
+            self._after(POLL_MS, lambda: self._await_quiet(steps, away, polls - 1, QUIET_MS // POLL_MS))
+        elif polls and quiet:
+            self._after(POLL_MS, lambda: self._await_quiet(steps, away, polls - 1, quiet - 1))
+        elif polls:
+            self._skip(steps, away)
+        else:
+            self._note("days withheld", "somebody is paused, or does not come to rest")
+            self._come_back(away)
+
+    def _others_run(self, away: Collection[int]) -> bool:
+        now_us = self._cluster.loop.now_us
+        return all(
+            machine.gone
+            or (machine.held and not machine.up)
+            or (machine.serves and machine.process and machine.process.paused_until_us <= now_us)
+            for machine in self._cluster.machines.values()
+        )
+
+    def _skip(self, steps: list[int], away: list[int]) -> None:
+        by_ms, *left = steps
+        self._cluster.pass_days(by_ms)
+        self._note("days passed", f"{by_ms // 1000} s")
+        if len(away) > 1:
+            self._note("a rack is away for days", f"{by_ms // 1000} s")
+        self.skipping = False
+        self._workload.resume()
+        assert self._rng is not None
+        pause_ms = self._rng.uniform(500.0, 8_000.0)
+        if self._cluster.layout.regions:  # Long enough to collect without those who are away, if that were possible.
+            pause_ms *= 4
+        self._after(pause_ms, (lambda: self._rest(left, away)) if left else lambda: self._come_back(away))
+
+    def _come_back(self, away: list[int]) -> None:
+        """All of them, as soon as their disks are whole."""
+        machines = self._cluster.machines
+        if any(machines[number].disk.failing for number in away):
+            self._after(POLL_MS, lambda: self._come_back(away))
+            return
+        self._end()
+        for number in away:
+            if machines[number].returns:
+                self._cluster.start(number)
+        if self._afterwards is not None:
+            self.running = self.skipping = True
+            self._after(CALM_MS, self._end_calm)
+
+    def _end_calm(self) -> None:
+        self._end()
+        assert self._afterwards is not None
+        self._afterwards()

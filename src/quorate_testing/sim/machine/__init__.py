@@ -1,0 +1,1 @@
+"""The hardware of a simulated node: its clocks and its disk."""

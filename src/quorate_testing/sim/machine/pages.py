@@ -1,0 +1,69 @@
+"""Paged collections in the simulator. With `--small-pages`, nearly every collection has pages of about two elements."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+
+from msgspec.structs import replace
+
+from quorate.base.errors import DamagedRecord
+from quorate.base.options import NodeOptions
+from quorate.dynamo.requests import GetResult
+from quorate.node.node import Node
+from quorate.storage.envelope import unpack
+from quorate.values.collections.members import PagedMembers
+from quorate.values.pages.layout import roots_in
+from quorate.values.pages.page_set import PageSet, Rows, children_in, rows_in
+from quorate_testing.sim.machine.disk import Disk
+
+_SMALL_FANOUT = 2
+
+
+def written_pages(disks: Iterable[Disk], nodes: Iterable[Node]) -> PageSet:
+    """Every page that was ever stored, or is about to be. Checks and backups read them, whatever was removed since."""
+    sources: list[Callable[[bytes], bytes | None]] = [disk.written_pages.get for disk in disks]
+    sources += [node.storage.pages.cached for node in nodes]
+
+    def load(page: bytes) -> Rows | None:
+        return next((rows_in(encoded) for find in sources if (encoded := find(page))), None)
+
+    return PageSet(b"", load)
+
+
+def has_whole_trees(node: Node, stored_key: bytes, envelope: bytes | None) -> bool:
+    """True if the node has stored or logged all pages of its record. Its cache would hide their loss from readers."""
+    try:
+        left = [] if envelope is None else roots_in(unpack(stored_key, envelope)[2])
+    except DamagedRecord:  # The node has noticed the loss.
+        return False
+    while left:
+        encoded = node.storage.pages.encoded(stored_key, left.pop())
+        if encoded is None:
+            return False
+        left += children_in(encoded)
+    return True
+
+
+def paging(options: NodeOptions, small_pages: bool) -> NodeOptions:
+    return replace(options, page_fanout=_SMALL_FANOUT) if small_pages else options
+
+
+def with_all_elements(pages: PageSet, result: GetResult) -> GetResult:
+    if result.collection is None or not result.collection.is_paged:
+        return result
+    return replace(
+        result, collection=replace(result.collection, elements=tuple(PagedMembers(pages, result.collection).each()))
+    )
+
+
+def with_pages(pages: PageSet, body: bytes) -> Iterator[bytes]:
+    """What `quorate restore` sends for a record."""
+
+    def below(roots: list[bytes]) -> Iterator[bytes]:
+        for root in roots:
+            encoded = pages.made[pages.add(255 - root[0], pages.get(root))[1]].encoded
+            yield from below(children_in(encoded))
+            yield encoded
+
+    yield from below(roots_in(body))
+    yield body

@@ -1,0 +1,79 @@
+"""The cache and the read latency of a simulated disk. Implements the `DiskReads` port.
+
+A background read takes virtual time. A read on the event loop cannot, so it is counted instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from quorate.base.ports import Rng, Row, Scheduler, Space, WriteOperation
+from quorate_testing.sim.base.options import SimOptions
+from quorate_testing.sim.base.random_streams import Streams
+
+ROWS_PER_BLOCK: Final = 4
+"""A scan waits for the disk once for so many cold rows."""
+
+
+def has_slow_reads(streams: Streams, options: SimOptions) -> bool:
+    return options.slow_reads or streams.stream("slow reads").chance(0.25)
+
+
+class SlowReads:
+    """Every row is cold, even an absent one, until it is read or written."""
+
+    def __init__(self, scheduler: Scheduler, rng: Rng, read_ms: float, rows_max: int) -> None:
+        self._scheduler = scheduler
+        self._rng = rng
+        self._read_ms = read_ms
+        self._rows_max = rows_max
+        self._cached: dict[Row, None] = {}
+        self._on_speed: Callable[[bool], None] = lambda is_slow: None
+        self.waited_ms = 0.0
+        self.on_blocked: Callable[[Row], None] = lambda row: None
+        """Called when a get on the event loop finds its row cold."""
+
+    def set_latency(self, read_ms: float) -> None:
+        """Empty the cache, and let a read take `read_ms` on average. With 0, no row is cold."""
+        self._read_ms, self._cached = read_ms, {}
+        self._on_speed(read_ms > 0)
+
+    def watch(self, on_speed: Callable[[bool], None]) -> None:
+        self._on_speed = on_speed
+        on_speed(self._read_ms > 0)
+
+    def is_cold(self, row: Row) -> bool:
+        return self._read_ms > 0 and row not in self._cached
+
+    def warm(self, row: Row, done: Callable[[Row], None]) -> None:
+        def on_read() -> None:
+            self._cache(row)
+            done(row)
+
+        self._scheduler.call_later(self._read_ms * (0.25 + 1.5 * self._rng.random()), on_read)
+
+    def _cache(self, row: Row) -> None:
+        if self._read_ms:
+            self._cached[row] = None
+            if len(self._cached) > self._rows_max:
+                del self._cached[next(iter(self._cached))]
+
+    def on_get(self, row: Row) -> None:
+        if self.is_cold(row):
+            self.waited_ms += self._read_ms
+            self.on_blocked(row)
+            self._cache(row)
+
+    def on_write(self, batch: Sequence[WriteOperation]) -> None:
+        for space, key, _ in batch if self._read_ms else ():
+            self._cache((space, key))
+
+    def scanned(self, space: Space, pairs: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+        cold = 0
+        for pair in pairs:
+            if self.is_cold(row := (space, pair[0])):
+                self.waited_ms += 0 if cold % ROWS_PER_BLOCK else self._read_ms
+                cold += 1
+                self._cache(row)
+            yield pair

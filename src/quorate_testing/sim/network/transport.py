@@ -1,0 +1,140 @@
+"""The simulated `Transport` of one process, and its connections.
+
+A transport admits the same peers as the real handshake: members, lingering former members, and newcomers with a higher
+number than any that it knows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from math import inf
+from typing import Final, Protocol
+
+from quorate.base.members import Departed, Member
+from quorate.base.ports import PeerHandler
+from quorate.net.age import FrameAge
+from quorate.net.codec import encode_messages
+from quorate.net.messages import PeerMessage
+from quorate_testing.sim.base.loop import Process
+from quorate_testing.sim.machine.clocks import MachineClock
+
+OPENING: Final = 0
+OPEN: Final = 1
+CLOSED: Final = 2
+
+
+class Connection:
+    """A connection between two processes. Each side opens and closes independently, and is indexed by its member
+    number in `state` and `transports`."""
+
+    __slots__ = ("_ages", "heard_ms", "state", "transports")
+
+    def __init__(self, transports: dict[int, SimTransport]) -> None:
+        assert len(transports) == 2
+        self.transports = transports
+        self.state = dict.fromkeys(transports, OPENING)
+        self.heard_ms = {number: transport.clock.monotonic_ms() for number, transport in transports.items()}
+        """When each side last received a frame, by its own monotonic clock."""
+        self._ages = {number: FrameAge() for number in transports}
+
+    def stands_between(self, first: SimTransport, second: SimTransport) -> bool:
+        """True if the connection joins exactly these two processes, and neither side has closed it."""
+        ends = list(self.transports.values())
+        return first in ends and second in ends and CLOSED not in self.state.values()
+
+    def arrived(self, receiver: int, sent_ms: float, received_ms: float) -> float:
+        """Record the arrival of a frame, and return its age as production computes it. Each time is on its own side's
+        clock."""
+        self.heard_ms[receiver] = received_ms
+        return self._ages[receiver].of(sent_ms, received_ms)
+
+
+class Carrier(Protocol):
+    """The part of the simulated network that a transport uses."""
+
+    on_sent: Callable[[int, PeerMessage], None]
+
+    def wants_peers(self, member: int) -> None: ...
+
+    def drop(self, member: int, peer: int) -> None: ...
+
+    def transmit(self, connection: Connection, source: int, target: int, frame: bytes) -> None: ...
+
+
+class SimTransport:
+    """The `Transport` port over the simulated network."""
+
+    def __init__(self, network: Carrier, member: int, process: Process, clock: MachineClock) -> None:
+        self._network = network
+        self._member = member
+        self.process = process
+        self.clock = clock
+        self.handler: PeerHandler | None = None
+        self.connections: dict[int, Connection] = {}
+        self.peers: list[int] = []
+        self.removed: dict[int, bool] = {}
+        """The former members that are refused and told of their removal."""
+        self._lingering: dict[int, bool] = {}
+        self._highest = member
+        self.listening = False
+        """True once the node has called `set_members`."""
+        self._outbox: dict[int, list[PeerMessage]] = {}
+        self.sent: dict[int, int] = {}
+        self.received: dict[int, int] = {}
+        """The number of frames received from each member."""
+
+    def attach(self, handler: PeerHandler) -> None:
+        """Set the handler of connections and messages, before any can arrive."""
+        self.handler = handler
+
+    def send(self, member: int, message: PeerMessage) -> bool:
+        if member not in self.connections:
+            return False
+        self._network.on_sent(self._member, message)
+        if not self._outbox:
+            self.process.call_soon(self._flush)
+        queued = self._outbox.get(member)
+        if queued is None:
+            self._outbox[member] = [message]
+        else:
+            queued.append(message)
+        return True
+
+    def connected(self, member: int) -> bool:
+        return member in self.connections
+
+    def heard_ms(self, member: int) -> float:
+        connection = self.connections.get(member)
+        return -inf if connection is None else connection.heard_ms[self._member]
+
+    def exchanged(self, member: int) -> tuple[int, int]:
+        return self.sent.get(member, 0), self.received.get(member, 0)
+
+    def waiting_bytes(self, member: int) -> int:
+        return 0
+
+    def set_members(
+        self, members: Sequence[Member], departed: Sequence[Departed] = (), lingering: Sequence[int] = ()
+    ) -> None:
+        self.listening = True
+        self.peers = [member.number for member in members if member.number != self._member]
+        gone = {one.number: True for one in departed}
+        self._lingering = {number: True for number in lingering if number in gone}
+        self.removed = {number: True for number in gone if number not in self._lingering}
+        self._highest = max(self._member, *self.peers, *gone, 0)
+        for number in list(self.connections):
+            if not self.admits(number):
+                self._network.drop(self._member, number)
+        self._network.wants_peers(self._member)
+
+    def admits(self, number: int) -> bool:
+        """True if the peer with this member number may connect."""
+        return number in self.peers or number in self._lingering or number > self._highest
+
+    def _flush(self) -> None:
+        outbox, self._outbox = self._outbox, {}
+        for member, messages in outbox.items():
+            connection = self.connections.get(member)
+            if connection is not None:
+                self.sent[member] = self.sent.get(member, 0) + 1
+                self._network.transmit(connection, self._member, member, encode_messages(messages))

@@ -1,0 +1,1 @@
+"""Runs many seeds in worker processes, and reports, replays and shrinks their failures."""

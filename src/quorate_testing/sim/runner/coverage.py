@@ -1,0 +1,127 @@
+"""Which states runs have reached: a proof that passed without the cluster ever being in trouble proves nothing.
+
+Nodes and the simulator count what happens to them (`Outcome.reached`, `.faults`). A *state* is something that a store
+of this kind must survive, named as a person would, with the counters that tell of it. A long batch that never reached
+one of them is told so in red: then the workload, the faults or the counter are wrong, and so is the trust in the
+result. A single run that did next to nothing is *idle*, which is told with its seed and the reason.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from quorate_testing.sim.base.fault_kinds import ALL_KINDS, KINDS
+from quorate_testing.sim.base.options import Outcome, SimOptions
+
+LONG_BATCH_RUNS = 100
+"""In so many runs with every kind of fault each expected state occurs."""
+OPERATIONS_MIN = 50
+"""A run that acknowledged less was no load."""
+
+EXPECTED: dict[str, tuple[str, ...]] = {
+    "a hint is kept": ("hints_kept",),
+    "a hint goes home": ("hints_delivered",),
+    "a hint goes to the other replicas": ("hints_redirected",),
+    "a fallback replaces a replica": ("writes_to_fallbacks",),
+    "requests go in batches": ("requests_batched",),
+    "a request leaves its batch": ("requests_separated",),
+    "a read is hedged": ("reads_hedged",),
+    "a read goes around a silent replica": ("reads_around_silence",),
+    "a read repairs a replica": ("read_repairs",),
+    "a forward is taken over or repeated": ("forwards_taken_over", "forwards_repeated"),
+    "expired work is dropped": ("expired_requests_dropped",),
+    "a request waits for its node": ("requests_parked",),
+    "a request begins again": ("requests_begun_again",),
+    "a put takes a second round": ("puts_in_two_rounds",),
+    "a write of a typed value takes a second round": ("cell_writes_in_two_rounds",),
+    "a request of an older ring is answered": ("requests_of_an_older_ring",),
+    "a peer falls silent": ("peers_silent",),
+    "a node notices that it stood still": ("own_stalls",),
+    "trees differ": ("partitions_differing",),
+    "anti-entropy repairs a record": ("records_received_in_repair",),
+    "an exchange is given up": ("exchanges_given_up",),
+    "a record is collected": ("records_collected",),
+    "a collection lacks its proof": ("collections_without_proof", "collections_missed"),
+    "a store that was set back has missed a collection": ("collections_missed_here",),
+    "an old copy of something collected is removed": ("old_copies_removed",),
+    "a damaged record is found": ("records_damaged",),
+    "a clock too far ahead is refused": ("clock_skew_refused",),
+    "an actor is disowned": ("actors_disowned",),
+    "a disk is set back": ("restored",),
+    "a former incarnation is found": ("former_incarnations_found",),
+    "a data directory vanishes": ("detached volume",),
+    "a failing disk fences its node": ("fenced by their disks",),
+    "a hint is lost, and counted": ("hints_lost",),
+    "power takes unsynced writes": ("power lost",),
+    "a wipe takes a store": ("wipe",),
+    "days pass": ("days passed",),
+    "a plan begins": (
+        "membership: join begun",
+        "membership: leave begun",
+        "membership: replace begun",
+        "membership: weight begun",
+    ),
+    "a join comes to its end": ("membership: join finished",),
+    "a leave comes to its end": ("membership: leave finished",),
+    "a replacement comes to its end": ("membership: replace finished",),
+    "a stopped member is given up": ("membership: stopped finished",),
+    "a weight changes": ("membership: weight finished",),
+    "a plan is aborted": ("membership: abort decided",),
+    "n, r and w of a bucket change": ("bucket: quorum decided",),
+    "conflicts of a bucket change": ("bucket: conflicts decided",),
+    "a record is handed to its keeper": ("strays_handed_over",),
+    "a region is cut off": ("region cut",),
+    "a region loses its power": ("region down",),
+}
+"""State → the counters of which one, above zero, shows that a run was there."""
+
+PLAIN = frozenset({"forwards", "exchanges", "exchange_bytes", "partitions_compared", "probes"})
+"""What every healthy cluster counts by itself."""
+_OF_TABLES = (
+    "PutItem",
+    "UpdateItem",
+    "DeleteItem",
+    "TransactWriteItems",
+    "TransactGetItems",
+    "Query",
+    "Scan",
+    "GetRecords",
+)
+_OF_REDIS = ("command", "multi", "script", "pipelined")
+ACKNOWLEDGED = tuple(f"{name} ok" for name in ("get", "put", "list", *_OF_REDIS, *_OF_TABLES))
+
+
+def states_of(outcome: Outcome) -> dict[str, int]:
+    """State → how often this run was in it; only those above zero."""
+    return {state: times for state in EXPECTED if (times := _times(EXPECTED[state], outcome.reached, outcome.faults))}
+
+
+def _times(names: Iterable[str], *counts: Mapping[str, int]) -> int:
+    return sum(one.get(name, 0) for name in names for one in counts)
+
+
+def injected(faults: Mapping[str, int]) -> int:
+    """How many faults have happened: without those that were withheld, and what only tells of one."""
+    return _times(ALL_KINDS, faults)
+
+
+def unreached(states: Iterable[str], runs: int, options: SimOptions) -> list[str]:
+    """The expected states that a long batch with every kind of fault never came to; none if it was not such a one."""
+    if options.workload != "storage" or runs < LONG_BATCH_RUNS or set(options.faults) != set(KINDS):
+        return []
+    reached = set(states)
+    return [state for state in EXPECTED if state not in reached]
+
+
+def idle_reason(outcome: Outcome, options: SimOptions) -> str:
+    """Why this run shows nothing; "" if it does."""
+    acknowledged = _times(ACKNOWLEDGED, outcome.operations)
+    if acknowledged < OPERATIONS_MIN:
+        return f"only {acknowledged} operations were acknowledged"
+    if options.workload == "mixed":
+        return ""  # Some seeds have no faults on purpose.
+    if options.faults and not injected(outcome.faults):
+        return "no fault happened although faults were enabled"
+    if options.faults and not any(times for name, times in outcome.reached.items() if name not in PLAIN):
+        return "no node counted anything but plain requests"
+    return ""

@@ -1,0 +1,1 @@
+"""The storage workload: clients that put, get and delete under every fault. `sim/run.py` runs it."""

@@ -1,0 +1,255 @@
+"""One simulated client: a loop of thinking and asking, with a memory for contexts.
+
+It picks a key, an operation and any node, and waits for the answer. It puts with the last context that a read or a put
+of its own gave it, with an old one, with none (which replaces everything), or with the empty one. Some writes carry an
+operation id and are then repeated through another node when their outcome is unknown. Every value is unique, so that a
+value names its write.
+
+Most requests go to a few keys, so that clients meet; the others to many that are written once or a few times and
+seldom read, which only repair in the background brings home. Some values expire, by themselves or by their bucket.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.failure import Failure
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
+from quorate.interface.store import KeysPage, KeysRequest
+from quorate.values.requests import PutRequest
+from quorate.values.versions.contexts import without_unread_strings
+from quorate_testing.sim.base.history import Ack, ListEntry, ReadEntry, Source, WriteEntry
+from quorate_testing.sim.base.random_streams import SeededRng
+from quorate_testing.sim.storage.dispatcher import Attempt, Dispatcher, Request, Result
+
+ATTEMPTS_MAX = 4
+CONTEXTS_REMEMBERED = 4
+LISTED_MAX: Final = 1_000
+COLD_SHARE = 0.2
+HASTE_SHARE: Final = 0.15
+"""Of acknowledged puts: the client puts the same key again in a moment, without a context, and through any node."""
+HASTE_MAX_MS: Final = 0.5
+BURST_INTERVAL_US: Final = 100_000
+LIST_SHARE = 0.01
+TTL_MAX_MS = 6_000
+
+Answered = WriteEntry | ReadEntry | None
+"""The own put, or the read, that an answer with a context was given to."""
+
+
+class Client:
+    """One client: a loop of thinking and asking, with a memory for contexts."""
+
+    def __init__(self, number: int, workload: Dispatcher, rng: SeededRng, pace: float) -> None:
+        self.number = number
+        self.rng = rng
+        self._workload = workload
+        self._contexts: dict[bytes, list[tuple[Context, Source, Answered]]] = {}
+        self._written = 0
+        self._attempts = 0
+        self._in_haste: tuple[bytes, bytes] | None = None
+        """Bucket and key that it puts again next."""
+        self.resting = False
+        self._think_min_ms = 20.0 * pace
+        self._think_mean_ms = rng.uniform(60.0, 180.0) * pace
+
+    def think(self) -> None:
+        if self._in_haste is not None:
+            delay_ms = self.rng.uniform(0.0, HASTE_MAX_MS)
+        else:
+            delay_ms = self._think_min_ms + self.rng.exponential(self._think_mean_ms)
+        loop = self._workload.cluster.loop
+        time_us = loop.now_us + int(delay_ms * 1000)
+        if self._workload.bursts and self._in_haste is None:
+            time_us = max(loop.now_us // BURST_INTERVAL_US + 1, round(time_us / BURST_INTERVAL_US)) * BURST_INTERVAL_US
+        loop.at(time_us, self._act)
+
+    def _act(self) -> None:
+        workload = self._workload
+        self.resting = workload.resting
+        if not workload.issuing or self.resting:
+            return
+        rng = self.rng
+        self._attempts = 1
+        bucket = rng.choice(workload.buckets)
+        cold = bool(workload.cold_keys) and rng.chance(COLD_SHARE)
+        key = rng.choice(workload.cold_keys if cold else workload.keys)
+        timeout_ms = 300 + rng.below(700)
+        node = self._any_node()
+        kind = rng.random()
+        in_haste, self._in_haste = self._in_haste, None
+        if in_haste is not None:
+            (bucket, key), kind = in_haste, 1.0
+        if kind < LIST_SHARE:
+            workload.send(self, node, KeysRequest(bucket, b"", LISTED_MAX, "", timeout_ms), None)
+            return
+        if kind < (0.2 if cold else 0.4):
+            r = workload.fixed(bucket, rng.choice((0, 0, 0, 0, 0, 0, 0, 1, 2, 3)))
+            request = GetRequest(bucket, key, r, timeout_ms)
+            self._workload.send(self, node, request, None)
+            return
+        put, entry = self._make_write(bucket, key, timeout_ms, 0.3 if cold else 0.15, in_haste is not None)
+        self._workload.history.writes.append(entry)
+        self._workload.send(self, node, put, entry)
+
+    def _make_write(
+        self, bucket: bytes, key: bytes, timeout_ms: int, deletes: float, in_haste: bool
+    ) -> tuple[PutRequest, WriteEntry]:
+        rng = self.rng
+        cluster = self._workload.cluster
+        self._written += 1
+        stored_key = cluster.locate(bucket, key)
+        style = 0.7 if in_haste else rng.random()
+        delete = rng.chance(deletes)
+        operation = self.number << 32 | self._written if delete or rng.chance(0.5) else 0
+        context, source, answered = self._recalled(stored_key, style)  # In haste: none.
+        w = self._workload.fixed(bucket, rng.choice((0, 0, 0, 0, 0, 0, 1, 1, 2, 3)))
+        strict = rng.chance(0.1)
+        lifetime = rng.random()
+        ttl_ms = 200 + rng.below(TTL_MAX_MS) if lifetime < 0.1 else 0 if lifetime < 0.15 else -1
+        value = b"" if delete else b"c%d-%d" % (self.number, self._written)
+        put = PutRequest(
+            bucket=bucket,
+            key=key,
+            value=value,
+            context=context,
+            w=w,
+            ttl_ms=ttl_ms,
+            operation=operation,
+            timeout_ms=timeout_ms,
+            delete=delete,
+            strict=strict,
+        )
+        entry = WriteEntry(
+            number=len(self._workload.history.writes),
+            storage_key=stored_key,
+            value=value,
+            delete=delete,
+            operation=operation,
+            context=without_unread_strings(context).clock if context is not None else None,
+            w=self._workload.fixed(bucket, w or cluster.defaults.w),
+            strict=strict or bucket in self._workload.strict_buckets,
+            invoked_us=cluster.loop.now_us,
+            session=self.number,
+            context_source=source,
+            follows=answered if isinstance(answered, WriteEntry) else None,
+            shown=answered.siblings if isinstance(answered, ReadEntry) else [],
+            region=self._workload.region_of(self.number),
+            everywhere=bucket in self._workload.every_region,
+        )
+        return put, entry
+
+    def _recalled(self, stored_key: bytes, style: float) -> tuple[Context | None, Source, Answered]:
+        """The last context of the key, an old one, none, or the empty one; and the answer that it came from."""
+        contexts = self._contexts.get(stored_key, [])
+        if style < 0.55 and contexts:
+            return contexts[-1]
+        if style < 0.65 and contexts:
+            return self.rng.choice(contexts)
+        return (None if style < 0.85 else EMPTY_CONTEXT), "", None
+
+    def on_answer(
+        self,
+        attempt: Attempt | None,
+        request: Request,
+        entry: WriteEntry | None,
+        result: Result | None,
+        invoked_us: int,
+    ) -> None:
+        """`attempt` None: the request never left. `result` None: nobody will ever tell."""
+        now_us = self._workload.cluster.loop.now_us
+        if isinstance(request, GetRequest):
+            if isinstance(result, GetResult) and attempt is not None:
+                self._on_read(request, result, attempt, now_us)
+            self._workload.count("get ok" if isinstance(result, GetResult) else "get unanswered")
+            self.think()
+            return
+        if isinstance(request, KeysRequest):
+            if isinstance(result, KeysPage) and attempt is not None:
+                self._on_listed(request, result, attempt, now_us)
+            self._workload.count("list ok" if isinstance(result, KeysPage) else "list unanswered")
+            self.think()
+            return
+        assert entry is not None and isinstance(request, PutRequest)
+        unknown = result is None or (isinstance(result, Failure) and result.kind == "unknown")
+        if isinstance(result, PutResult):
+            self._workload.count("put ok")
+            entry.acks.append(Ack(invoked_us, now_us, result.context.clock))
+            self._on_acknowledged(attempt, entry, result)
+            if self.rng.chance(0.5):
+                self._remember(entry.storage_key, result.context, "put", entry)
+            if self.rng.chance(HASTE_SHARE):
+                self._in_haste = request.bucket, request.key
+        elif unknown:
+            self._workload.count("put unknown")
+            entry.attempts_unknown += 1
+        else:
+            self._workload.count("put not done")
+        repeatable = not unknown or request.operation != 0
+        wanted = not isinstance(result, PutResult) or (request.operation != 0 and self.rng.chance(0.05))
+        if wanted and repeatable and self._attempts < ATTEMPTS_MAX and self.rng.chance(0.7):
+            self._attempts += 1
+            if unknown or isinstance(result, PutResult):
+                request = replace(request, repeated=True)
+            self._workload.count("put repeated")
+            self._workload.cluster.loop.after_ms(
+                10 + self.rng.below(200), lambda: self._workload.send(self, self._any_node(), request, entry)
+            )
+        else:
+            self.think()
+
+    def _on_acknowledged(self, attempt: Attempt | None, entry: WriteEntry, result: PutResult) -> None:
+        assert attempt is not None, "only a node acknowledges"
+        entry.region = self._workload.written_in(attempt.node, entry, result.context.clock, self._attempts > 1)
+        self._workload.acknowledged(entry, result.context.clock, attempt.invoked_us)
+
+    def _on_listed(self, request: KeysRequest, result: KeysPage, attempt: Attempt, now_us: int) -> None:
+        """Only what a strict bucket lists is kept: fallbacks are not listed."""
+        if request.bucket in self._workload.strict_buckets and not result.cursor:
+            wall_ms = self._workload.wall_before(attempt)
+            self._workload.history.listings.append(
+                ListEntry(
+                    request.bucket,
+                    attempt.invoked_us,
+                    now_us,
+                    result.keys,
+                    wall_ms,
+                    self._workload.served_by(attempt.node, self._workload.locate(request.bucket, b"")),
+                )
+            )
+
+    def _on_read(self, request: GetRequest, result: GetResult, attempt: Attempt, now_us: int) -> None:
+        stored_key = self._workload.cluster.locate(request.bucket, request.key)
+        r = self._workload.fixed(request.bucket, request.r or self._workload.cluster.defaults.r)
+        read = ReadEntry(
+            stored_key,
+            r,
+            attempt.invoked_us,
+            now_us,
+            result.context.clock,
+            result.siblings,
+            strict=request.bucket in self._workload.strict_buckets,
+            wall_ms=self._workload.wall_before(attempt),
+            session=self.number,
+            region=self._workload.served_by(attempt.node, stored_key),
+        )
+        self._workload.history.reads.append(read)
+        self._remember(stored_key, result.context, "read", read)
+
+    def _remember(self, stored_key: bytes, context: Context, source: Source, answered: Answered) -> None:
+        contexts = self._contexts.setdefault(stored_key, [])
+        contexts.append((context, source, answered))
+        del contexts[:-CONTEXTS_REMEMBERED]
+
+    def _any_node(self) -> int:
+        """Mostly one that takes requests; now and then one that may be down."""
+        machines = self._workload.cluster.machines
+        numbers = self._workload.nodes_of(self.number)
+        ready = [number for number in numbers if machines[number].ready]
+        burst, since_us = divmod(self._workload.cluster.loop.now_us, BURST_INTERVAL_US)
+        if self._workload.bursts and ready and not since_us:
+            return ready[burst % len(ready)]
+        return self.rng.choice(ready) if ready and self.rng.chance(0.9) else self.rng.choice(numbers)

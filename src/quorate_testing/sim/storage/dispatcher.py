@@ -1,0 +1,372 @@
+"""Sends the requests of simulated clients to nodes, and records the history.
+
+A reply counts from the moment that the node sends it. If the node dies during a request, the outcome is unknown. If it
+is already down, the connection is refused and the request has no effect.
+
+Two checks run here. A node that neither dies nor pauses must reply within the request's timeout (check "reply"). An
+acknowledged write must be on w nodes, as durably as the bucket requires. Hints count, unless the write was strict
+(check "write-quorum").
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Protocol
+
+import msgspec
+
+from quorate.base.failure import Failure
+from quorate.base.keyspace import split_storage_key
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.versions.actor import member_of
+from quorate.dynamo.versions.record import Dot, VersionVector
+from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
+from quorate.values.requests import PutRequest
+from quorate_testing.sim.base.buckets import BUCKET_CHANGING, BUCKETS
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.descriptions import describe_request, describe_result
+from quorate_testing.sim.base.history import History, Violation, WriteEntry
+from quorate_testing.sim.base.layout import REGIONS
+from quorate_testing.sim.base.loop import Process, Timer
+from quorate_testing.sim.base.random_streams import SeededRng, Streams
+from quorate_testing.sim.base.trace import KIND_INVOKE, KIND_RESULT, Trace
+from quorate_testing.sim.checks.availability import Availability
+from quorate_testing.sim.cluster.cluster import Cluster
+
+LARGE_MIN_BYTES, LARGE_MAX_BYTES = 10_000, 60_000
+LARGE_SHARE = 0.03
+"""Of the puts of a seed that has large values."""
+SKEW = (8, 4, 2, 1)
+"""How often the first keys of each bucket are used, where some are used more often than others."""
+PATIENCE_MS = 150
+"""How much longer than its request's time limit a client waits before it calls the node mute."""
+
+_encode = msgspec.msgpack.Encoder().encode
+
+Request = GetRequest | PutRequest | KeysRequest | ExpiryRequest
+Result = GetResult | PutResult | KeysPage | ExpiryResult | Failure
+
+
+class Attempt:
+    """One request at one node, until it is answered, broken off, or given up."""
+
+    __slots__ = (
+        "clock_moves",
+        "done",
+        "entry",
+        "invoked_us",
+        "node",
+        "number",
+        "patience",
+        "process",
+        "request",
+        "sound",
+        "wall_ms",
+    )
+
+    def __init__(self, number: int, node: int, process: Process, request: Request, entry: WriteEntry | None) -> None:
+        self.number = number
+        self.node = node
+        self.process = process
+        self.request = request
+        self.entry = entry
+        self.invoked_us = 0
+        self.wall_ms = 0
+        """What the clock that is furthest behind said when it was sent."""
+        self.clock_moves = 0
+        self.patience: Timer | None = None
+        self.sound = True
+        """No fault was upon its node when it was sent (check A)."""
+        self.done = False
+
+
+class Caller(Protocol):
+    """The part of a client that the dispatcher uses."""
+
+    number: int
+    rng: SeededRng
+
+    def on_answer(
+        self,
+        attempt: Attempt | None,
+        request: Request,
+        entry: WriteEntry | None,
+        result: Result | None,
+        invoked_us: int,
+    ) -> None: ...
+
+
+def _hot_keys(keys: int, skewed: bool) -> list[bytes]:
+    return [
+        b"key%d" % number for number in range(keys) for _ in range(SKEW[number] if skewed and number < len(SKEW) else 1)
+    ]
+
+
+class Keyspace(msgspec.Struct, frozen=True, kw_only=True):
+    """The keys, values and buckets that the clients use."""
+
+    keys: int
+    """Number of hot keys in each bucket."""
+    cold_keys: int
+    """Number of rarely used keys in each bucket."""
+    skewed: bool
+    """True to use the first hot keys more often."""
+    large_values: bool
+    """True if a few values are so large that they need a frame of their own."""
+    strict_buckets: tuple[bytes, ...]
+    changing: tuple[bytes, ...]
+    """Buckets whose r and w change. Requests to them use the bucket's settings."""
+    every_region: tuple[bytes, ...]
+    """Buckets with w=each."""
+
+
+class Dispatcher:
+    """Chooses nodes, sends requests, and passes each reply to its client."""
+
+    def __init__(
+        self, cluster: Cluster, streams: Streams, trace: Trace, keyspace: Keyspace, availability: Availability | None
+    ) -> None:
+        self.cluster = cluster
+        self.bursts = cluster.options.batch_requests_min == 1
+        """Clients act at the same moments, and mostly ask the same node."""
+        self.buckets = (*BUCKETS, BUCKET_CHANGING) if keyspace.changing else BUCKETS
+        self.changing = keyspace.changing
+        self.strict_buckets = keyspace.strict_buckets
+        self.every_region = keyspace.every_region
+        self._availability = availability
+        self.trace = trace
+        self.history = History()
+        self.violations: list[Violation] = []
+        self.counts: dict[str, int] = {}
+        self.issuing = False
+        self.resting = False
+        self.keys = _hot_keys(keyspace.keys, keyspace.skewed)
+        """Those in use all the time; one that stands there several times is used as many times as often."""
+        self._sizes = streams.stream("workload", "sizes") if keyspace.large_values else None
+        self.cold_keys = [b"cold%d" % number for number in range(keyspace.cold_keys)]
+        self._pending: dict[int, dict[int, tuple[Caller, Attempt]]] = {}
+        """By the node that was asked, and the attempt's number."""
+        self._attempts = 0
+        cluster.on_death = self._on_death
+
+    def stop(self) -> None:
+        """Issue nothing new; what is under way is still waited for."""
+        self.issuing = False
+
+    def rest(self) -> None:
+        """Issue nothing new until `resume`."""
+        self.resting = True
+
+    def fixed(self, bucket: bytes, quorum: int) -> int:
+        """`quorum`, an r or w; 0, which leaves it to the bucket, where these change."""
+        return 0 if bucket in self.changing else quorum
+
+    def wall_before(self, attempt: Attempt) -> int:
+        """A wall time that no clock was behind while `attempt` was answered, or 0."""
+        return attempt.wall_ms if attempt.clock_moves == self.cluster.clock_moves else 0
+
+    def count(self, what: str) -> None:
+        self.counts[what] = self.counts.get(what, 0) + 1
+
+    def region_of(self, client: int) -> str:
+        """Where a client is: in one region as long as that has members, and a third of them in the last that joined."""
+        if not self.cluster.layout.regions:
+            return ""
+        served = {one.own.region: True for one in self.cluster.machines.values() if one.served and not one.gone}
+        wanted = [REGIONS[client % len(REGIONS)], *REGIONS[client % 2 :], *REGIONS]
+        return next((region for region in wanted if region in served), REGIONS[0])
+
+    def served_by(self, node: int, stored_key: bytes) -> str:
+        """The region whose replicas answer what `node` is asked about a key now."""
+        asked = self.cluster.machines[node].node
+        if asked is None or not self.cluster.layout.regions:
+            return ""
+        partition, bucket, _ = split_storage_key(stored_key)
+        replicas = asked.view.bucket(bucket).placements[partition].read_replicas
+        return self.cluster.machines[replicas[0]].own.region
+
+    def written_in(self, node: int, entry: WriteEntry, clock: VersionVector, repeated: bool) -> str:
+        """The region whose replicas have an acknowledged write: `node` may go by a newer ring than it was forwarded
+        by. A retry in another region stores the first attempt's event there, and adds none of its own."""
+        served = self.served_by(node, entry.storage_key)
+        dots = self.cluster.observer.acked_dots(entry, clock)
+        count = partial(self.cluster.copies.count, entry.storage_key, strict=entry.strict, region=served)
+        if repeated and any(count(dot) >= max(1, entry.w) for dot in dots):
+            return served
+        regions = [self.cluster.machines[member_of(actor)].own.region for actor, _ in dots]
+        return served if served in regions or not regions else regions[-1]
+
+    def nodes_of(self, client: int) -> list[int]:
+        """The nodes that a client may ask: where there are regions, the members of its own. (One that was removed, and
+        starts again, is in none.)"""
+        machines, region = self.cluster.machines, self.region_of(client)
+        if not region:
+            return list(machines)
+        near = [number for number, machine in machines.items() if machine.own.region == region]
+        return [number for number in near if not machines[number].gone] or near
+
+    def choose_node(self, client: int, rng: SeededRng) -> int:
+        """A node that is ready; any, if there is none."""
+        machines, near = self.cluster.machines, self.nodes_of(client)
+        return rng.choice([number for number in near if machines[number].ready] or near)
+
+    def any_node(self, client: int, rng: SeededRng) -> int:
+        """Now and then, one that is not ready."""
+        return self.choose_node(client, rng) if rng.chance(0.9) else rng.choice(self.nodes_of(client))
+
+    @property
+    def now_us(self) -> int:
+        return self.cluster.loop.now_us
+
+    def after_ms(self, delay_ms: float, callback: Callable[[], None]) -> object:
+        return self.cluster.loop.after_ms(delay_ms, callback)
+
+    def locate(self, bucket: bytes, key: bytes) -> bytes:
+        return self.cluster.locate(bucket, key)
+
+    def send(self, client: Caller, node: int, request: Request, entry: WriteEntry | None) -> None:
+        """Hand `request` to `node`; the client's `on_answer` is called once, with None for a broken connection."""
+        machine = self.cluster.machines[node]
+        loop = self.cluster.loop
+        process = machine.process
+        if process is None or not machine.ready:
+            client.on_answer(None, request, entry, Failure("unavailable", "connection refused"), loop.now_us)
+            return
+        if entry is not None and isinstance(request, PutRequest):
+            request = self._sized(request, entry)
+        self._attempts += 1
+        attempt = Attempt(self._attempts, node, process, request, entry)
+        attempt.invoked_us = loop.now_us
+        attempt.wall_ms, attempt.clock_moves = self.cluster.earliest_wall_ms(), self.cluster.clock_moves
+        attempt.sound = self._availability is None or self._availability.sound(node)
+        self._pending.setdefault(node, {})[attempt.number] = (client, attempt)
+        if entry is not None:
+            entry.attempts_open += 1
+        self.trace.event(
+            loop.now_us,
+            -client.number,
+            KIND_INVOKE,
+            _encode(request),
+            lambda: f"c{client.number} → n{node}  {describe_request(request)}",
+        )
+
+        def deliver() -> None:
+            store = machine.node
+            assert store is not None, "the callbacks of a dead process do not run"
+
+            def reply(result: Result) -> None:
+                self._answered(client, node, attempt, result)
+
+            if isinstance(request, GetRequest):
+                store.get(request, reply)
+            elif isinstance(request, KeysRequest):
+                store.keys(request, reply)
+            elif isinstance(request, ExpiryRequest):
+                store.change_expiry(request, reply)
+            elif loop.now_us - attempt.invoked_us > request.timeout_ms * 1000:
+                # As the server does, since the Python clients say when they have sent a write.
+                reply(Failure("unavailable", "the write was on its way for longer than its time limit"))
+            else:
+                store.put(request, reply)
+
+        process.at_true_time(loop.now_us + 50 + (0 if self.bursts else client.rng.below(200)), deliver)
+        patience_ms = request.timeout_ms + PATIENCE_MS
+        attempt.patience = loop.after_ms(patience_ms, lambda: self._given_up(client, node, attempt))
+
+    def _sized(self, request: PutRequest, entry: WriteEntry) -> PutRequest:
+        """The put of `entry`, with a large value in some seeds, which all its attempts have in common."""
+        first = not (entry.attempts_open or entry.attempts_unknown or entry.acks) and entry.value == request.value
+        if self._sizes is not None and first and not entry.delete and self._sizes.chance(LARGE_SHARE):
+            length = LARGE_MIN_BYTES + self._sizes.below(LARGE_MAX_BYTES - LARGE_MIN_BYTES)
+            entry.value = request.value.ljust(length, b".")
+        return request if entry.value == request.value else msgspec.structs.replace(request, value=entry.value)
+
+    def acknowledged(self, entry: WriteEntry, clock: VersionVector, invoked_us: int) -> None:
+        """A node said that W replicas have it. Do they, at this moment (check W)?"""
+        observer = self.cluster.observer
+        observer.acknowledged(entry, clock)
+        dots = observer.acked_dots(entry, clock)
+        if dots and not self.history.lost_since(entry.storage_key, invoked_us):
+            # If the region has left, its former replicas count: other regions get its writes a little later.
+            quorum = entry.w >= self.cluster.defaults.w and entry.region in self.cluster.rings.newest.joints
+            count = self.cluster.copies.count
+            copies = max(count(entry.storage_key, dot, entry.strict, quorum, entry.region) for dot in dots)
+            entry.acks[-1].write_replicas = max(
+                count(entry.storage_key, dot, True, region=entry.region) for dot in dots
+            )
+            if copies + self.cluster.still_damaged(entry.storage_key) < max(1, entry.w):
+                message = f"write #{entry.number} of {entry.storage_key!r} is acknowledged with w={entry.w} and has"
+                self.violations.append(
+                    Violation(Check.WRITE_QUORUM, f"{message} {copies} durable copies of its dots {dots}")
+                )
+            if entry.everywhere:
+                self._check_every_region(entry, dots)
+            if entry.w > 1 and self.cluster.layout.members_on_host > 1:
+                self._check_hosts(entry, dots)
+
+    def _check_hosts(self, entry: WriteEntry, dots: list[Dot]) -> None:
+        """If the key's replicas are on different hosts, the write must be on more than one host."""
+        cluster, key = self.cluster, entry.storage_key
+        machines, replicas = cluster.machines, cluster.replicas(key)
+        if cluster.ring.transition is not None or cluster.still_damaged(key):
+            return
+        hosts = {machines[member].own.host for dot in dots for member in cluster.copies.holders(key, dot)}
+        if len(hosts) == 1 < len(replicas) == len({machines[replica].own.host for replica in replicas}):
+            message = f"write #{entry.number} of {key!r} is acknowledged with w={entry.w}, and only {hosts} has it"
+            self.violations.append(Violation(Check.WRITE_QUORUM, message))
+
+    def _check_every_region(self, entry: WriteEntry, dots: list[Dot]) -> None:
+        """With w=each, has a majority of each region it?"""
+        own = self.cluster.replicas(entry.storage_key, entry.region)
+        for region in REGIONS[: len(self.cluster.layout.regions)]:
+            copies = max(self.cluster.copies.count(entry.storage_key, dot, True, region=region) for dot in dots)
+            replicas = self.cluster.replicas(entry.storage_key, region)
+            damaged = self.cluster.still_damaged(entry.storage_key)
+            if replicas != own and copies + damaged < len(replicas) // 2 + 1:
+                message = f"write #{entry.number} of {entry.storage_key!r}, from {entry.region}, is acknowledged with"
+                self.violations.append(
+                    Violation(Check.WRITE_QUORUM, f"{message} w=each, and {copies} of {replicas} in {region} have it")
+                )
+
+    def _answered(self, client: Caller, node: int, attempt: Attempt, result: Result) -> None:
+        if attempt.done:
+            if self._pending.get(node, {}).get(attempt.number) is None and attempt.patience is None:
+                self.violations.append(Violation("reply", f"n{node} answered twice: {attempt.request}"))
+            return
+        self.trace.event(
+            self.cluster.loop.now_us,
+            -client.number,
+            KIND_RESULT,
+            _encode(result),
+            lambda: f"n{node} → c{client.number}  {describe_result(result)}",
+        )
+        if attempt.patience is not None:
+            attempt.patience.cancel()
+            attempt.patience = None
+        if self._availability is not None and isinstance(attempt.request, PutRequest) and isinstance(result, Failure):
+            strict = attempt.request.strict or attempt.request.bucket in self.strict_buckets
+            w = attempt.request.w or self.cluster.defaults.w
+            if not strict:
+                self.violations += self._availability.judge(node, w, attempt.sound, result)
+        self._finish(client, node, attempt, result)
+
+    def _given_up(self, client: Caller, node: int, attempt: Attempt) -> None:
+        if attempt.process.paused_until_us < attempt.invoked_us:
+            message = f"n{node} did not answer within {attempt.request.timeout_ms} ms: {attempt.request}"
+            self.violations.append(Violation("reply", message))
+        self._finish(client, node, attempt, None)
+
+    def _on_death(self, node: int) -> None:
+        pending = self._pending.pop(node, {})
+        for client, attempt in pending.values():
+            if attempt.patience is not None:
+                attempt.patience.cancel()
+            self._finish(client, node, attempt, None)
+
+    def _finish(self, client: Caller, node: int, attempt: Attempt, result: Result | None) -> None:
+        attempt.done = True
+        self._pending.get(node, {}).pop(attempt.number, None)
+        if attempt.entry is not None:
+            attempt.entry.attempts_open -= 1
+        client.on_answer(attempt, attempt.request, attempt.entry, result, attempt.invoked_us)

@@ -1,0 +1,280 @@
+"""A simulated client of counters, hashes and sets, and what must come of its writes (check "elements").
+
+It takes no part in plain values. Each client adds a power of 1,000 of its own to the counters, so that a sum shows how
+often each client's increments are in it. Collections are judged name by name: an acknowledged add stays if every remove
+had ended before it began, and an acknowledged remove stands, in a strict bucket, if every add had been acknowledged
+before. In between either is right, since a concurrent add wins.
+
+What a write answers is judged as a read: the new sum, and that the write has changed nothing. (Of two that do the same
+at the same time both may be told that it was they.)
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from quorate.base.failure import Failure
+from quorate.base.keyspace import split_storage_key
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.versions.record import Record
+from quorate.interface.store import KeysRequest
+from quorate.values.elements.changes import ADD, ADDED, ASSIGN, CLEAR, REMOVE, Change
+from quorate.values.elements.elements import COUNTER, HASH, SET, elements_of_type, values
+from quorate.values.plain.results import got
+from quorate.values.requests import PutRequest
+from quorate_testing.sim.base.buckets import BUCKET_ELEMENTS
+from quorate_testing.sim.base.history import History, Violation, WriteEntry
+from quorate_testing.sim.base.options import ELEMENT_CLIENTS_MAX
+from quorate_testing.sim.base.random_streams import SeededRng
+from quorate_testing.sim.machine.pages import with_all_elements
+from quorate_testing.sim.storage.dispatcher import Attempt, Dispatcher, Request, Result
+
+COUNTERS: Final = {b"count": COUNTER, b"counts": HASH + b"n"}
+"""Key → the element that is incremented: a string, and a field of a hash."""
+COLLECTIONS: Final = {b"set": SET, b"hash": HASH}
+KEYS: Final = (*COUNTERS, *COLLECTIONS)
+NAMES: Final = [(BUCKET_ELEMENTS, key) for key in KEYS]
+MEMBERS: Final = 40
+"""Of each collection."""
+COUNTED_MAX: Final = 999
+"""So often each client increments a counter at most."""
+CLEAR_SHARE: Final = 0.03
+"""Of the changes of a collection: all of it is deleted, as DEL does it, or with its members."""
+THINK_MEAN_MS: Final = 60.0
+NEVER_US: Final = 1 << 62
+
+
+class ElementWriteEntry(msgspec.Struct):
+    """One increment, add or remove. An unknown one may still be done, so it never ends."""
+
+    storage_key: bytes
+    client: int
+    change: Change
+    invoked_us: int
+    ended_us: int = NEVER_US
+    acknowledged: bool = False
+    region: str = ""
+
+    def concerns(self, name: bytes) -> bool:
+        return self.change.name == name or self.change.action == CLEAR
+
+
+class ElementReadEntry(msgspec.Struct):
+    """What a counter or a collection was read as, or what the answer to a write says of it."""
+
+    storage_key: bytes
+    invoked_us: int
+    ended_us: int
+    sum: int | None
+    """None: this is about a collection."""
+    members: dict[bytes, bool]
+    """Element → is it there? Empty for a counter."""
+    fields: dict[bytes, bytes]
+    """Element → the value read there."""
+    own: ElementWriteEntry | None = None
+    """The write whose answer this is."""
+    region: str = ""
+    """Where; "": in all regions."""
+
+
+class ElementHistory:
+    """What these clients did and were told. Writes that were not done are left out."""
+
+    def __init__(self) -> None:
+        self.by_key: dict[bytes, list[ElementWriteEntry]] = {}
+        self.reads: list[ElementReadEntry] = []
+        self.under_way: dict[int, bytes] = {}
+        """Client → storage key of its write: it may be acknowledged already, and the client not know it yet."""
+
+
+class ElementClient:
+    """It looks like a `Client` to the workload."""
+
+    def __init__(self, number: int, place: int, workload: Dispatcher, history: ElementHistory, rng: SeededRng) -> None:
+        """`place`: among its kind, from 0."""
+        self.number = number
+        self.rng = rng
+        self.resting = False
+        self._place = place
+        self._workload = workload
+        self._history = history
+        self._counted = dict.fromkeys(COUNTERS, 0)
+        self._assigned = 0
+        self._entry: ElementWriteEntry | None = None
+
+    def think(self) -> None:
+        self._workload.cluster.loop.after_ms(1 + self.rng.exponential(THINK_MEAN_MS), self._act)
+
+    def _act(self) -> None:
+        workload, rng = self._workload, self.rng
+        self.resting = workload.resting
+        if not workload.issuing or self.resting:
+            return
+        node = workload.choose_node(self.number, rng)
+        timeout_ms = 300 + rng.below(700)
+        key = rng.choice(KEYS)
+        if rng.chance(0.15):
+            workload.send(self, node, GetRequest(BUCKET_ELEMENTS, key, 0, timeout_ms), None)
+            return
+        if key in COLLECTIONS:
+            change = self._change_of(COLLECTIONS[key])
+        elif self._counted[key] < COUNTED_MAX:
+            self._counted[key] += 1
+            change = Change(ADD, COUNTERS[key], 1_000**self._place)
+        else:
+            self.think()
+            return
+        storage_key = workload.cluster.locate(BUCKET_ELEMENTS, key)
+        region = workload.region_of(self.number)
+        self._entry = ElementWriteEntry(storage_key, self._place, change, workload.cluster.loop.now_us, region=region)
+        self._history.by_key.setdefault(storage_key, []).append(self._entry)
+        self._history.under_way[self.number] = storage_key
+        if change.action == CLEAR and rng.chance(0.5):
+            workload.send(self, node, PutRequest(BUCKET_ELEMENTS, key, timeout_ms=timeout_ms, delete=True), None)
+        else:
+            workload.send(self, node, PutRequest(BUCKET_ELEMENTS, key, timeout_ms=timeout_ms, changes=(change,)), None)
+
+    def _change_of(self, kind: bytes) -> Change:
+        if self.rng.chance(CLEAR_SHARE):
+            return Change(CLEAR, kind)
+        name = kind + b"m%d" % self.rng.below(MEMBERS)
+        if self.rng.chance(0.4):
+            return Change(REMOVE, name)
+        self._assigned += 1
+        return Change(ASSIGN, name, b"%d of %d" % (self._assigned, self._place) if kind == HASH else None)
+
+    def on_answer(
+        self,
+        attempt: Attempt | None,
+        request: Request,
+        entry: WriteEntry | None,
+        result: Result | None,
+        invoked_us: int,
+    ) -> None:
+        workload, now_us = self._workload, self._workload.cluster.loop.now_us
+        key = workload.cluster.locate(request.bucket, request.key) if not isinstance(request, KeysRequest) else b""
+        region = workload.served_by(attempt.node, key) if attempt is not None else ""
+        if isinstance(request, GetRequest):
+            if isinstance(result, GetResult):
+                seen = shown(request.key, with_all_elements(workload.cluster.written_pages(), result))
+                self._history.reads.append(ElementReadEntry(key, invoked_us, now_us, *seen, region=region))
+            workload.count("cells read" if isinstance(result, GetResult) else "cells not read")
+            self.think()
+            return
+        own = self._entry
+        assert own is not None
+        del self._history.under_way[self.number]
+        if isinstance(result, PutResult):
+            workload.count("cells changed")
+            own.acknowledged, own.ended_us, own.region = True, now_us, region
+            seen = answered(own.change, result)
+            self._history.reads.append(ElementReadEntry(own.storage_key, invoked_us, now_us, *seen, own, region))
+            workload.cluster.observer.acknowledged_clock(own.storage_key, result.context.clock)
+        elif result is None or (isinstance(result, Failure) and result.kind == "unknown"):
+            workload.count("cells maybe changed")
+        else:
+            workload.count("cells not changed")
+            self._history.by_key[own.storage_key].remove(own)
+        self.think()
+
+
+Seen = tuple[int | None, dict[bytes, bool], dict[bytes, bytes]]
+"""`sum`, `members` and `fields` of a `ElementReadEntry`."""
+
+
+def shown(key: bytes, result: GetResult) -> Seen:
+    """What a reader sees."""
+    elements = result.collection.elements if result.collection is not None else ()
+    there = {kind + name: value for kind in (HASH, SET) for name, value in values(elements_of_type(elements, kind))}
+    if key == b"count":
+        return (int(result.siblings[0].value) if result.siblings else 0), {}, {}
+    if key in COUNTERS:
+        value = there.get(COUNTERS[key], b"0")
+        assert isinstance(value, bytes)
+        return int(value), {}, {}
+    names = [COLLECTIONS[key] + b"m%d" % number for number in range(MEMBERS)]
+    fields = {name: value for name, value in there.items() if isinstance(value, bytes)}
+    return None, {name: name in there for name in names}, fields
+
+
+def answered(change: Change, result: PutResult) -> Seen:
+    """The same, as the answer to a write tells it: the sum with the increment, or that nothing was to be done."""
+    if change.action == CLEAR:
+        return None, {}, {}
+    (outcome,) = result.outcomes
+    if change.action == ADD:
+        assert isinstance(outcome, int)
+        return outcome, {}, {}
+    if outcome == (1 if change.action == REMOVE else ADDED):
+        return None, {}, {}
+    return None, {change.name: change.action == ASSIGN}, {}
+
+
+def check_elements(
+    elements: ElementHistory, finals: dict[bytes, Record], strict: bool, history: History
+) -> list[Violation]:
+    """Check "elements" of a whole run. `finals`: storage key → what is stored in the end."""
+    violations = []
+    for key, record in finals.items():
+        result = got(record, 0, 0)
+        read = ElementReadEntry(key, NEVER_US - 1, NEVER_US, *shown(split_storage_key(key)[2], result))
+        # Who removes a member on replicas that have lost it does not know of it: another one brings it back.
+        knowing = strict and not history.lost_since(key, 0)
+        violations += _check_read(read, elements.by_key.get(key, []), knowing, "in the end")
+    for read in elements.reads if strict else []:
+        losses_us = history.losses_us[:1] + history.key_losses_us.get(read.storage_key, [])[:1]
+        if read.ended_us < min(losses_us, default=NEVER_US):
+            when = f"{'read' if read.own is None else 'told'} from {read.invoked_us} to {read.ended_us} µs"
+            violations += _check_read(read, elements.by_key.get(read.storage_key, []), strict, when)
+    return violations
+
+
+def _check_read(read: ElementReadEntry, writes: list[ElementWriteEntry], strict: bool, when: str) -> list[Violation]:
+    begun = [write for write in writes if write.invoked_us <= read.ended_us]
+    settled = [
+        write
+        for write in begun
+        if write.acknowledged and write.ended_us < read.invoked_us and read.region in ("", write.region)
+    ]
+    found = []
+    for client in range(ELEMENT_CLIENTS_MAX) if read.sum is not None else ():
+        counted = read.sum // 1_000**client % 1_000
+        least = sum(write.client == client for write in settled)
+        most = sum(write.client == client for write in begun)
+        if not least <= counted <= most:
+            found.append(f"has {counted} increments of client {client}, and there were {least} to {most}")
+    for name, there in read.members.items():
+        mine = [write for write in begun if write.concerns(name) and write is not read.own]
+        must = _must_be_there(mine, [write for write in settled if write.concerns(name)], strict)
+        if must is not None and must != there:
+            found.append(f"{'lacks' if must else 'has'} {name!r}")
+    assigned = [write for write in settled if write.change.action == ASSIGN]
+    for name, value in read.fields.items():
+        own = next((write for write in begun if write.change.name == name and write.change.value == value), None)
+        if own is None:
+            found.append(f"has {value!r} in {name!r}, which was never written")
+        elif strict and any(
+            write.invoked_us > own.ended_us and write.region == own.region
+            for write in assigned
+            if write.change.name == name
+        ):
+            found.append(f"has {value!r} in {name!r}, which was overwritten")
+    return [Violation("cells", f"{read.storage_key!r} {what}, {when}") for what in found]
+
+
+def _must_be_there(writes: list[ElementWriteEntry], settled: list[ElementWriteEntry], strict: bool) -> bool | None:
+    """Must a member be there after these of its writes (True), must it not (False), or is either right (None)?"""
+    adds = [write for write in writes if write.change.action == ASSIGN]
+    removes = [write for write in writes if write.change.action != ASSIGN]
+    if not adds:
+        return False
+    for write in settled:
+        others = removes if write.change.action == ASSIGN else adds
+        if all(other.ended_us < write.invoked_us for other in others):
+            if write.change.action == ASSIGN:
+                return True
+            if strict and all(other.region == write.region for other in others):
+                return False
+    return None

@@ -1,0 +1,281 @@
+"""A simulated client of a bucket without conflicts, whose keys must behave like linearizable registers ("register").
+
+It puts, deletes, exchanges and increments, mostly under a condition, and reads. Writes carry an operation id and are
+repeated through other nodes, as the clients of users do; increments are not. However often a write was tried, it is one
+operation here: it takes effect once between its beginning and its answer, and never if it was answered as refused.
+
+Values are random numbers, so that each one, and each sum, names the write that has made it. Clients use a few keys
+together for a moment, and then others. So histories stay short enough to be judged; some requests go back to an older
+key, and in the end all are read once more.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from msgspec.structs import replace
+
+from quorate.base.failure import Failure
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.versions.record import Context
+from quorate.values.elements import changes
+from quorate.values.elements.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED, Change
+from quorate.values.elements.elements import COUNTER
+from quorate.values.requests import PutRequest
+from quorate_testing.sim.base.buckets import BUCKET_REGISTERS
+from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Violation, WriteEntry
+from quorate_testing.sim.base.random_streams import SeededRng
+from quorate_testing.sim.registers.history import (
+    ADD,
+    ANYTHING,
+    CAS,
+    LINEARIZABLE,
+    NOT_LINEARIZABLE,
+    READ,
+    SOMETHING,
+    UNDECIDED,
+    Operation,
+    Value,
+)
+from quorate_testing.sim.registers.search import search
+from quorate_testing.sim.storage.dispatcher import Attempt, Request, Result
+
+CHECK: Final = "register"
+KEYS_TOGETHER: Final = 3
+TURNS_MS: Final = (250, 250, 1_000)
+"""How long the clients use the same keys, one of which each seed chooses."""
+OLDER_SHARE: Final = 0.15
+"""Of the requests: to an earlier key, mostly one of the last few turns."""
+OLDER_TURNS: Final = 8
+THINK_MEAN_MS: Final = 40.0
+ATTEMPTS_MAX: Final = 4
+NUMBERS: Final = 1 << 40
+STATES_MAX: Final = 30_000
+"""Of one search."""
+
+
+class RegisterHistory:
+    """What these clients did and were told, by storage key."""
+
+    def __init__(self, turn_ms: int) -> None:
+        self.turn_ms = turn_ms
+        self.by_key: dict[bytes, list[Operation]] = {}
+        self.names: list[tuple[bytes, bytes]] = []
+        """(bucket, key) of all that were used."""
+        self._used: dict[bytes, bool] = {}
+
+    def begin(self, storage_key: bytes, key: bytes, operation: Operation) -> int:
+        """Returns its place in the history of the key."""
+        if key not in self._used:
+            self._used[key] = True
+            self.names.append((BUCKET_REGISTERS, key))
+        history = self.by_key.setdefault(storage_key, [])
+        history.append(operation)
+        return len(history) - 1
+
+    def read(self, storage_key: bytes, result: GetResult, invoked_us: int, now_us: int) -> None:
+        """Somebody has read the key besides the clients."""
+        self.by_key[storage_key].append(Operation(READ, shown(result), invoked_us, now_us, name="in the end"))
+
+
+def shown(result: GetResult) -> Value:
+    """What a key holds. Several values, which must not be, are none that was written."""
+    values = [int(sibling.value) for sibling in result.siblings]
+    return tuple(values) if len(values) > 1 else values[0] if values else None
+
+
+class Load(Protocol):
+    """What a `RegisterClient` needs: the simulator's workload, or that of real processes (`trials.registers`)."""
+
+    registers: RegisterHistory
+    issuing: bool
+    resting: bool
+
+    @property
+    def now_us(self) -> int: ...
+
+    def after_ms(self, delay_ms: float, callback: Callable[[], None]) -> object: ...
+
+    def locate(self, bucket: bytes, key: bytes) -> bytes: ...
+
+    def any_node(self, client: int, rng: SeededRng) -> int: ...
+
+    def count(self, what: str) -> None: ...
+
+    def send(self, client: RegisterClient, node: int, request: GetRequest | PutRequest, entry: None) -> None:
+        """Have `on_answer` called once, with None if nobody knows what became of the request."""
+
+
+class RegisterClient:
+    """It looks like a `Client` to the workload."""
+
+    def __init__(self, number: int, workload: Load, rng: SeededRng) -> None:
+        self.number = number
+        self.rng = rng
+        self.resting = False
+        self._workload = workload
+        self._seen: dict[bytes, tuple[Context, Value]] = {}
+        """Key → what it was last told of it."""
+        self._written = 0
+        self._attempts = 0
+        self._in_doubt = False
+        """An earlier attempt may have been done."""
+        self._key = b""
+        self._place = 0
+
+    def think(self) -> None:
+        self._workload.after_ms(1 + self.rng.exponential(THINK_MEAN_MS), self._act)
+
+    def _act(self) -> None:
+        workload, rng = self._workload, self.rng
+        self.resting = workload.resting
+        if not workload.issuing or self.resting:
+            return
+        now_us = workload.now_us
+        turn = now_us // 1000 // workload.registers.turn_ms
+        if rng.chance(OLDER_SHARE):
+            turn -= rng.below(1 + (turn if rng.chance(0.2) else min(turn, OLDER_TURNS)))
+        self._key = b"%d-%d" % (turn, rng.below(KEYS_TOGETHER))
+        self._attempts, self._in_doubt = 1, False
+        self._written += 1
+        request, operation = self._made(self._key, now_us)
+        storage_key = workload.locate(BUCKET_REGISTERS, self._key)
+        self._place = workload.registers.begin(storage_key, self._key, operation)
+        workload.send(self, workload.any_node(self.number, self.rng), request, None)
+
+    def _made(self, key: bytes, now_us: int) -> tuple[GetRequest | PutRequest, Operation]:
+        """A request, and what it does to a register if it is done."""
+        rng = self.rng
+        timeout_ms = 200 + rng.below(800)
+        name = f"c{self.number}#{self._written}"
+        kind, number = rng.random(), 1 + rng.below(NUMBERS)
+        if kind < 0.25:
+            get = GetRequest(BUCKET_REGISTERS, key, rng.choice((0, 0, 0, 1, 2)), timeout_ms)
+            return get, Operation(READ, None, now_us, None, UNKNOWN, name=name)
+        if kind < 0.45:
+            return (
+                PutRequest(
+                    BUCKET_REGISTERS, key, timeout_ms=timeout_ms, changes=(Change(changes.ADD, COUNTER, number),)
+                ),
+                Operation(ADD, number, now_us, None, UNKNOWN, name=name),
+            )
+        put = PutRequest(
+            BUCKET_REGISTERS, key, b"%d" % number, timeout_ms=timeout_ms, operation=self.number << 32 | self._written
+        )
+        operation = Operation(CAS, number, now_us, None, UNKNOWN, ANYTHING, name=name)
+        if rng.chance(0.2):
+            put, operation = replace(put, value=b"", delete=True), replace(operation, value=None)
+        elif rng.chance(0.1):
+            exchange = Change(changes.EXCHANGE, b"", put.value)
+            return replace(put, value=b"", operation=0, changes=(exchange,)), operation
+        if kind < 0.75 and key in self._seen:
+            context, value = self._seen[key]
+            return replace(put, context=context, condition=IF_UNCHANGED), replace(operation, expected=value)
+        if kind < 0.85 and not put.delete:
+            return replace(put, condition=IF_ABSENT), replace(operation, expected=None)
+        if kind < 0.9:
+            return replace(put, condition=IF_PRESENT), replace(operation, expected=SOMETHING)
+        return put, operation
+
+    def on_answer(
+        self,
+        attempt: Attempt | None,
+        request: Request,
+        entry: WriteEntry | None,
+        result: Result | None,
+        invoked_us: int,
+    ) -> None:
+        workload = self._workload
+        history = workload.registers.by_key[workload.locate(BUCKET_REGISTERS, self._key)]
+        operation = history[self._place]
+        now_us = workload.now_us
+        if isinstance(result, GetResult):
+            workload.count("register read")
+            value = self._told(result)
+            history[self._place] = replace(operation, value=value, completed_us=now_us, outcome=OK)
+        elif isinstance(request, GetRequest):
+            workload.count("register not read")
+        elif isinstance(result, PutResult):
+            workload.count("register written" if result.done else "register condition not met")
+            history[self._place] = self._answered(operation, result, now_us)
+            if not result.done:
+                assert result.before is not None and isinstance(request, PutRequest), "a refusal tells what there was"
+                value = self._told(result.before)
+                history.append(replace(history[self._place], kind=READ, value=value, outcome=OK))
+                if _is_met(request.condition, operation.expected, value):
+                    history.append(_miss(history[self._place]))
+        else:
+            assert isinstance(request, PutRequest)
+            self._not_done(request, result, history)
+            return
+        self.think()
+
+    def _answered(self, operation: Operation, result: PutResult, now_us: int) -> Operation:
+        """The write, now that its outcome is known."""
+        if not result.done:
+            return replace(operation, completed_us=now_us, outcome=FAILED)
+        value, expected = operation.value, operation.expected
+        if operation.kind == ADD:
+            (value,) = result.outcomes
+            assert isinstance(value, int) and isinstance(operation.value, int), "a sum of whole numbers is one"
+            expected = value - operation.value or None
+        elif result.outcomes:
+            (before,) = result.outcomes
+            assert before is None or isinstance(before, bytes), "a string was exchanged"
+            expected = None if before is None else int(before)
+        if result.context.clock:  # Redis commands give none.
+            self._seen[self._key] = (result.context, value)
+        return replace(operation, kind=CAS, value=value, expected=expected, completed_us=now_us, outcome=OK)
+
+    def _told(self, result: GetResult) -> Value:
+        """What the key held."""
+        value = shown(result)
+        self._seen[self._key] = (result.context, value)
+        return value
+
+    def _not_done(self, request: PutRequest, result: Result | None, history: list[Operation]) -> None:
+        """As far as this attempt is concerned, or nobody knows."""
+        workload = self._workload
+        unknown = result is None or (isinstance(result, Failure) and result.kind == "unknown")
+        workload.count("register maybe written" if unknown else "register not written")
+        self._in_doubt |= unknown
+        if (request.operation or not unknown) and self._attempts < ATTEMPTS_MAX and self.rng.chance(0.8):
+            self._attempts += 1
+            again = replace(request, repeated=self._in_doubt)
+            workload.after_ms(
+                10 + self.rng.below(200),
+                lambda: workload.send(self, workload.any_node(self.number, self.rng), again, None),
+            )
+            return
+        if not self._in_doubt:
+            now_us = workload.now_us
+            history[self._place] = replace(history[self._place], completed_us=now_us, outcome=FAILED)
+        self.think()
+
+
+def _is_met(condition: int, expected: Value, found: Value) -> bool:
+    """Should a write under `condition` have been done that found this? A key without a value may have been deleted
+    since the context was given, so nothing is asked of that."""
+    if condition == IF_UNCHANGED:
+        return found is not None and found == expected
+    return (found is None) == (condition == IF_ABSENT)
+
+
+def _miss(operation: Operation) -> Operation:
+    """What is known if the answer shows a value that would have met the condition: another attempt has found another.
+    (The node that answered is bound to what that one was told.)"""
+    if operation.expected is SOMETHING:
+        return replace(operation, kind=READ, value=None, outcome=OK)
+    return replace(operation, outcome=OK, swapped=False)
+
+
+def check_registers(history: RegisterHistory) -> tuple[list[Violation], dict[str, int]]:
+    """Check "register" of a whole run; returns verdict → keys as well."""
+    violations, counts = [], dict.fromkeys((LINEARIZABLE, NOT_LINEARIZABLE, UNDECIDED), 0)
+    for storage_key, operations in history.by_key.items():
+        judgement = search(operations, STATES_MAX)
+        counts[judgement.verdict] += 1
+        if judgement.verdict == NOT_LINEARIZABLE:
+            violations.append(Violation(CHECK, f"{storage_key!r} is no register: {judgement.explanation}"))
+    return violations, counts

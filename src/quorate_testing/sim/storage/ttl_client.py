@@ -1,0 +1,85 @@
+"""A simulated client that changes lifetimes beside the writers: what keeps sessions alive, and lets them end.
+
+It takes no part in the values, so all that the checkers ask of the writers must hold as if it were not there.
+Besides, what it was told is done must stand for as long as the value does (check "life").
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.dynamo.versions.record import EXPIRY_CHANGED, Record, Sibling
+from quorate.interface.store import ExpiryRequest, ExpiryResult
+from quorate_testing.sim.base.history import History, LifetimeEntry, Violation, WriteEntry
+from quorate_testing.sim.base.random_streams import SeededRng
+from quorate_testing.sim.storage.dispatcher import Attempt, Dispatcher, Request, Result
+
+TTL_MAX_MS: Final = 20_000
+THINK_MEAN_MS: Final = 120.0
+
+
+class Keeper:
+    """It looks like a `Client` to the workload."""
+
+    def __init__(self, number: int, workload: Dispatcher, rng: SeededRng) -> None:
+        self.number = number
+        self.rng = rng
+        self._workload = workload
+        self.resting = False
+
+    def think(self) -> None:
+        self._workload.cluster.loop.after_ms(20 + self.rng.exponential(THINK_MEAN_MS), self._act)
+
+    def _act(self) -> None:
+        workload, rng = self._workload, self.rng
+        self.resting = workload.resting
+        if not workload.issuing or self.resting:
+            return
+        node = workload.choose_node(self.number, rng)
+        ttl_ms = 0 if rng.chance(0.3) else 500 + rng.below(TTL_MAX_MS)
+        expiry_ms = workload.cluster.machines[node].clock.wall_ms() + ttl_ms if ttl_ms else 0
+        bucket, key = rng.choice(workload.buckets), rng.choice(workload.keys)
+        workload.send(self, node, ExpiryRequest(bucket, key, expiry_ms, 300 + rng.below(700)), None)
+
+    def on_answer(
+        self,
+        attempt: Attempt | None,
+        request: Request,
+        entry: WriteEntry | None,
+        result: Result | None,
+        invoked_us: int,
+    ) -> None:
+        workload = self._workload
+        assert isinstance(request, ExpiryRequest)
+        if isinstance(result, ExpiryResult):
+            key = workload.cluster.locate(request.bucket, request.key)
+            changed = {
+                sibling.dot: sibling.kind // EXPIRY_CHANGED + 1
+                for sibling in result.siblings
+                if request.expiry_ms or sibling.expiry_ms
+            }
+            workload.history.lifetimes.append(LifetimeEntry(key, invoked_us, request.expiry_ms, changed))
+        workload.count("lifetime ok" if isinstance(result, ExpiryResult) else "lifetime unanswered")
+        self.think()
+
+
+def check_lifetimes(history: History, storage_key: bytes, final: Record) -> list[Violation]:
+    """Check "life" of one key: an acknowledged change of a lifetime, or a later one, stands wherever the value does.
+
+    `final`: all that stands in the end or was collected. After a legitimate loss nothing is asked.
+    """
+    violations = []
+    standing = {sibling.dot: sibling for sibling in final.siblings}
+    for entry in history.lifetimes:
+        if entry.storage_key != storage_key or history.lost_since(storage_key, entry.invoked_us):
+            continue
+        for dot, changes in entry.changes.items():
+            sibling = standing.get(dot)
+            if sibling is not None and _rank(sibling) < (changes, entry.expiry_ms == 0, entry.expiry_ms):
+                message = f"{storage_key!r}: change {changes} of the lifetime of {dot}, to {entry.expiry_ms}, is lost"
+                violations.append(Violation("life", f"{message}; final: {sibling}"))
+    return violations
+
+
+def _rank(sibling: Sibling) -> tuple[int, bool, int]:
+    return sibling.kind // EXPIRY_CHANGED, sibling.expiry_ms == 0, sibling.expiry_ms

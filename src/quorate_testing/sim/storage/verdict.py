@@ -1,0 +1,224 @@
+"""The judge of one run: looks at all disks while replicas converge, and hands the history to the checkers in the end.
+
+It only looks. What it waits for and for how long is the business of the run (`run.py`), what is right that of the
+checkers; here the two meet what lies on the disks.
+"""
+
+from __future__ import annotations
+
+from quorate.base.errors import DamagedRecord
+from quorate.base.keyspace import bucket_of_storage_key
+from quorate.base.ports import Space
+from quorate.dynamo.versions.record import Record
+from quorate.storage.envelope import unpack
+from quorate.values.pages.layout import unpaged
+from quorate_testing.sim.base.buckets import BUCKET_ELEMENTS, BUCKET_REGISTERS
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.history import History, Violation, WriteEntry
+from quorate_testing.sim.checks import checkers
+from quorate_testing.sim.checks.changing_quorums import check_changing_buckets
+from quorate_testing.sim.checks.hash_trees import check_trees
+from quorate_testing.sim.checks.not_found import check_not_found
+from quorate_testing.sim.checks.sessions import check_sessions
+from quorate_testing.sim.checks.write_order import check_succession
+from quorate_testing.sim.cluster.cluster import Cluster, Machine
+from quorate_testing.sim.cluster.swarm import Choices
+from quorate_testing.sim.faults.membership import Changes
+from quorate_testing.sim.observers.observer import Observer, readable_record
+from quorate_testing.sim.observers.tombstones import dead_since_ms
+from quorate_testing.sim.registers.from_history import measure_registers
+from quorate_testing.sim.registers.metadata import check_metadata
+from quorate_testing.sim.storage.element_client import check_elements
+from quorate_testing.sim.storage.register_client import check_registers
+from quorate_testing.sim.storage.ttl_client import check_lifetimes
+from quorate_testing.sim.storage.workload import Workload
+
+
+class Judge:
+    """Of one run. `violations` collects what must not be."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        workload: Workload,
+        changes: Changes,
+        observer: Observer,
+        choices: Choices,
+        changing: bool,
+    ) -> None:
+        """`changing`: the membership may change in this run."""
+        self._cluster = cluster
+        self._workload = workload
+        self._changes = changes
+        self._observer = observer
+        self._choices = choices
+        self._changing = changing
+        self.violations: list[Violation] = []
+        self.counts: dict[str, int] = {}
+        """How often the checks found something to look at."""
+        self._one_kept_until_us: dict[bytes, int] = {}
+        """Bucket → until when it kept only the last of concurrent writes, for whichever member."""
+
+    # While replicas converge.
+
+    def names(self) -> list[tuple[bytes, bytes]]:
+        """(bucket, key) of all keys that the clients use."""
+        workload = self._workload
+        return [
+            (bucket, key) for bucket in workload.buckets for key in dict.fromkeys(workload.keys + workload.cold_keys)
+        ] + [*workload.element_names, *workload.registers.names]
+
+    def unlike(self) -> list[tuple[bytes, bytes]]:
+        """The keys whose replicas differ."""
+        return [name for name in self.names() if not self._same(name)]
+
+    def alike(self) -> bool:
+        """Are all replicas of every key equal?"""
+        return all(self._same(name) for name in self.names())
+
+    def _same(self, name: tuple[bytes, bytes]) -> bool:
+        return len(set(self._bodies(*name).values())) == 1
+
+    def _bodies(self, bucket: bytes, key: bytes) -> dict[int, bytes | None]:
+        """What each replica holds of a key, without its envelope."""
+        stored_key = self._cluster.locate(bucket, key)
+        bodies: dict[int, bytes | None] = {}
+        for number in self._cluster.rings.write_replicas(stored_key):
+            stored = self._cluster.stored(number, stored_key)
+            try:
+                bodies[number] = None if stored is None else unpack(stored_key, stored)[2]
+            except DamagedRecord:
+                bodies[number] = b"damaged on n%d" % number
+        return bodies
+
+    def strays(self) -> list[tuple[int, bytes]]:
+        """(member, storage key) of records on members that do not keep them."""
+        cluster = self._cluster
+        return [
+            (number, key)
+            for number in cluster.awaited()
+            for key in cluster.machines[number].disk.keys[Space.DATA]
+            if number not in cluster.rings.write_replicas(key)
+        ]
+
+    def dead(self) -> list[tuple[int, bytes]]:
+        """(member, storage key) of records with something in them that has been dead for long enough."""
+        horizon_ms = self._cluster.earliest_wall_ms() - self._cluster.options.grace_ms
+        return [
+            (number, key)
+            for number in self._cluster.awaited()
+            for key, stored in self._cluster.machines[number].disk.values[Space.DATA].items()
+            if (record := readable_record(key, stored)) is not None
+            # A register goes as a whole.
+            and not (record.elements and bucket_of_storage_key(key) == BUCKET_REGISTERS)
+            and any(0 < dead_since_ms(sibling) < horizon_ms for sibling in record.siblings)
+        ]
+
+    def trees_ready(self) -> bool:
+        """Does every member call all its hash trees ready?"""
+        partitions = len(self._cluster.ring.owners)
+        nodes = [self._cluster.machines[number].node for number in self._cluster.awaited()]
+        return all(node is not None and node.trees.report()["ready"] == partitions for node in nodes)
+
+    def check_trees(self, machine: Machine, when: str) -> None:
+        """Check T of one machine, at this moment."""
+        if machine.node is not None:
+            self.violations += check_trees(machine.number, machine.node, machine.disk, when)
+
+    # In the end.
+
+    def judge(self) -> None:
+        """Judge the whole history by what lies on the disks now."""
+        writes = checkers.by_key(self._workload.history.writes)
+        rings = self._cluster.rings
+        self._one_kept_until_us = {bucket: rings.one_kept_until_us(bucket) for bucket, _ in self.names()}
+        finals = {
+            self._cluster.locate(bucket, key): self._judge_key(bucket, key, writes) for bucket, key in self.names()
+        }
+        for name in self._workload.registers.names:  # What these may hold is judged by `check_registers`.
+            del finals[self._cluster.locate(*name)]
+        left = self._cluster.copies.hints_left()
+        if left:
+            self.violations.append(
+                Violation(Check.CONVERGENCE, f"there are hints after healing (member: hints): {left}")
+            )
+        for number in self._cluster.awaited():
+            self.check_trees(self._cluster.machines[number], "in the end")
+        self._judge_history(writes, finals)
+        pages = self._cluster.written_pages()
+        counted = {
+            key: unpaged(pages, finals[key])
+            for key in [self._cluster.locate(*name) for name in self._workload.element_names]
+        }
+        strict = BUCKET_ELEMENTS in self._choices.strict_buckets
+        self.violations += check_elements(self._workload.elements, counted, strict, self._workload.history)
+        found, verdicts = check_registers(self._workload.registers)
+        self.violations += found
+        self.counts.update({f"keys without conflicts: {verdict}": keys for verdict, keys in verdicts.items()})
+
+    def _judge_key(self, bucket: bytes, key: bytes, writes: dict[bytes, list[WriteEntry]]) -> Record:
+        """Judge what is left of one key; returns its final record."""
+        cluster, observer = self._cluster, self._observer
+        stored_key = cluster.locate(bucket, key)
+        replicas = cluster.rings.write_replicas(stored_key)
+        bodies = self._bodies(bucket, key)
+        for number in cluster.awaited():
+            if number not in replicas:
+                bodies[number] = cluster.stored(number, stored_key)
+        self.violations += checkers.check_replicas_equal(stored_key, replicas, bodies)
+        final = readable_record(stored_key, cluster.stored(replicas[0], stored_key)) or checkers.NOTHING
+        mine = writes.get(stored_key, [])
+        whole = cluster.graves.with_collected(stored_key, final)
+        self.violations += check_lifetimes(self._workload.history, stored_key, whole)
+        w_min = self._workload.fixed(bucket, cluster.defaults.w if self._changes.removals else 1)
+        until_us = self._one_kept_until_us[bucket]
+        self.violations += checkers.check_no_loss(mine, whole, observer, until_us >= 0, w_min, until_us)
+        self.violations += checkers.check_nothing_back(mine, final, observer)
+        self.violations += checkers.check_nothing_written_again(mine, observer)
+        self.violations += checkers.check_no_attempt_left(mine, final)
+        return final
+
+    def _judge_history(self, writes: dict[bytes, list[WriteEntry]], finals: dict[bytes, Record]) -> None:
+        history, observer, graves = self._workload.history, self._observer, self._cluster.graves
+        n, r = self._cluster.defaults.n, self._cluster.defaults.r
+        quorum_min = r if self._changing else 1
+        for part in history.by_region():
+            self._judge_quorums(part, finals, quorum_min)
+        self.violations += checkers.check_answers(history, writes, observer)
+        self.violations += checkers.check_no_attempt_back(history)
+        self.violations += checkers.check_listings(history, writes, observer, n)
+        self.violations += checkers.check_failed_never_appears(history, observer, finals)
+        findings = check_sessions(history, observer, n, graves, quorum_min, finals)
+        self.violations += findings.violations
+        self._judge_registers(finals)
+        self.counts.update({f"session pairs: {guarantee}": pairs for guarantee, pairs in findings.pairs.items()})
+
+    def _judge_quorums(self, history: History, finals: dict[bytes, Record], quorum_min: int) -> None:
+        """What is promised where R and W replicas meet. `history`: of one region."""
+        observer, graves = self._observer, self._cluster.graves
+        n, w = self._cluster.defaults.n, self._cluster.defaults.w
+        self.violations += checkers.check_quorum_reads(history, observer, n, graves, quorum_min)
+        self.violations += check_changing_buckets(history, observer, graves)
+        if not self._changing:
+            self.violations += check_not_found(history, observer.acked_dots, n, w, graves.excuses)
+        lasting, writes = self._choices.last_write_wins, checkers.by_key(history.writes)
+        overtaken, asked = check_succession(
+            history, writes, observer, finals, n, lambda key: bucket_of_storage_key(key) in lasting, quorum_min
+        )
+        self.violations += overtaken
+        name = "values that a later write may have replaced"
+        self.counts[name] = self.counts.get(name, 0) + asked
+
+    def _judge_registers(self, finals: dict[bytes, Record]) -> None:
+        """Measure how many keys were linearizable, and demand it of the cluster's metadata (check M)."""
+        cluster, history, choices = self._cluster, self._workload.history, self._choices
+        buckets = set(choices.strict_buckets) & set(choices.last_write_wins)
+        if choices.layout.regions:
+            buckets.clear()  # Each region has a register of its own.
+        keys = [key for key in finals if bucket_of_storage_key(key) in buckets]
+        quorum = cluster.defaults.n // 2 + 1
+        measured = measure_registers(history, keys, self._observer, quorum, cluster.graves)
+        self.counts.update({f"registers: {verdict}": keys for verdict, keys in measured.counts.items()})
+        findings = check_metadata(self._changes.log, cluster.loop.now_us)
+        self.violations += findings.violations
+        self.counts.update({f"metadata: {verdict}": times for verdict, times in findings.counts.items()})

@@ -1,0 +1,100 @@
+"""All clients of the storage workload. They compete for a few hot keys, and rarely write many cold ones."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.dynamo.versions.record import VersionVector
+from quorate.dynamo.versions.version_vectors import join
+from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.base.trace import Trace
+from quorate_testing.sim.checks.availability import Availability
+from quorate_testing.sim.cluster.cluster import Cluster
+from quorate_testing.sim.faults.context import Stakes
+from quorate_testing.sim.storage.client import Client
+from quorate_testing.sim.storage.dispatcher import Dispatcher, Keyspace
+from quorate_testing.sim.storage.element_client import NAMES as ELEMENT_NAMES
+from quorate_testing.sim.storage.element_client import ElementClient, ElementHistory
+from quorate_testing.sim.storage.register_client import TURNS_MS, RegisterClient, RegisterHistory
+from quorate_testing.sim.storage.ttl_client import Keeper
+
+PACES: Final = (0.3, 0.8, 1.5, 2.0)
+"""Some seeds have hurried clients, so that requests meet within one turn and within one sync; others leave time between
+faults for little but these, and cost little."""
+
+AnyClient = Client | Keeper | ElementClient | RegisterClient
+
+
+class Workload(Dispatcher):
+    """Creates the clients, and starts and pauses them together."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        streams: Streams,
+        trace: Trace,
+        keyspace: Keyspace,
+        availability: Availability | None,
+        *,
+        clients: int,
+        ttl_clients: int,
+        cell_clients: int,
+        register_clients: int,
+    ) -> None:
+        """The keyword arguments are the numbers of clients of each kind."""
+        super().__init__(cluster, streams, trace, keyspace, availability)
+        self.elements = ElementHistory()
+        self.element_names = ELEMENT_NAMES if cell_clients else []
+        self.registers = RegisterHistory(streams.stream("registers").choice(TURNS_MS))
+        pace = streams.stream("workload").choice(PACES)
+        first = clients + ttl_clients + 1
+        self._clients: list[AnyClient] = [
+            Client(number, self, streams.stream("client", number), pace) for number in range(1, clients + 1)
+        ]
+        self._clients += [
+            Keeper(number, self, streams.stream("keeper", number)) for number in range(clients + 1, first)
+        ]
+        self._clients += [
+            ElementClient(first + place, place, self, self.elements, streams.stream("cells", place))
+            for place in range(cell_clients)
+        ]
+        self._clients += [
+            RegisterClient(first + cell_clients + place, self, streams.stream("register", place))
+            for place in range(register_clients)
+        ]
+
+    def stakes(self) -> Stakes:
+        keys = [*self.keys, *self.cold_keys]
+        return Stakes(
+            self.history, self.promised, self.registers.names, lambda rng: (rng.choice(self.buckets), rng.choice(keys))
+        )
+
+    def start(self) -> None:
+        self.issuing = True
+        for client in self._clients:
+            client.think()
+
+    def quiet(self) -> bool:
+        """Do all clients rest, with nothing under way that they still wait for or would repeat?"""
+        return self.resting and all(client.resting for client in self._clients)
+
+    def resume(self) -> None:
+        self.resting = False
+        for client in self._clients:
+            if client.resting:
+                client.resting = False
+                client.think()
+
+    def promised(self) -> dict[bytes, VersionVector]:
+        """Storage key → a clock that covers what is acknowledged, also of writes under way: they may be so already, and
+        the client not know it yet."""
+        observer = self.cluster.observer
+        clocks = {key: dict(clock) for key, clock in observer.acked_clocks().items()}
+        for write in self.history.writes:
+            for actor, counter in observer.dots_of(write) if write.attempts_open else ():
+                clock = clocks.setdefault(write.storage_key, {})
+                clock[actor] = max(clock.get(actor, 0), counter)
+        for key in self.elements.under_way.values():
+            for member in self.cluster.machines:
+                clocks[key] = join(clocks.get(key, {}), self.cluster.copies.knows(member, key))
+        return clocks

@@ -1,0 +1,93 @@
+"""Strikes the coordinator of a transaction between two of its steps.
+
+Faults that come at a random time almost never hit the milliseconds of a commit. These come a drawn number of callbacks
+after a request has arrived, or when its intents or its mark appear. A coordinator that is only paused or cut off is the
+harder case: it goes on after other nodes have aborted its transaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate_testing.sim.base.options import SimOptions
+from quorate_testing.sim.base.random_streams import SeededRng
+from quorate_testing.sim.faults.context import Occurrence
+from quorate_testing.sim.faults.schedule import Faults
+from quorate_testing.sim.transactions.bursts import Bursts
+from quorate_testing.sim.transactions.features import CONTENTION
+from quorate_testing.sim.transactions.intents import AFTER_COMMIT, BEFORE_COMMIT, keys_held_by, progress
+
+CALLBACKS_MAX: Final = 30
+LOOK_INTERVAL_MS_MAX: Final = 20.0
+ABSENCES_MS: Final = (50.0, 600.0, 600.0, 1_500.0, 4_000.0)
+BLOWS: Final = ("kill", "kill", "power", "pause", "pause", "isolate", "one way")
+"""Each occurs only if the options allow this kind of fault."""
+
+
+class Deaths:
+    def __init__(self, faults: Faults, load: Bursts, rng: SeededRng, options: SimOptions) -> None:
+        self._faults = faults
+        self._scene = faults.scene
+        self._load = load
+        self._rng = rng
+        self._blows = [blow for blow in BLOWS if blow in options.faults]
+        self._mean_interval_ms = 250.0 if CONTENTION in options.features else rng.choice((700.0, 1_500.0, 3_000.0))
+        self._next_us = 0
+        self._named = 0
+        self.counts: dict[str, int] = {}
+        self.on_struck_after_commit: Callable[[Occurrence], None] = lambda fault: None
+
+    def on_transaction(self, number: int) -> None:
+        """A request is about to reach node `number`."""
+        cluster = self._scene.cluster
+        process = cluster.machines[number].process
+        if not (self._blows and self._scene.running) or cluster.loop.now_us < self._next_us or process is None:
+            return
+        self._named += 1
+        fault = self._scene.occurrence(f"t{self._named}")
+        if fault is None:
+            return
+        blow, step = fault.rng.choice(self._blows), fault.rng.choice((BEFORE_COMMIT, BEFORE_COMMIT, AFTER_COMMIT))
+        if blow in ("kill", "power") and not process.fuse and fault.rng.chance(0.25):
+            process.light_fuse(2 + fault.rng.below(CALLBACKS_MAX), lambda: self._strike(number, blow, fault))
+        else:
+            self._await_step(number, step, lambda: self._strike(number, blow, fault), fault.rng.uniform(0.05, 0.2))
+
+    def _await_step(self, number: int, step: str, strike: Callable[[], None], interval_ms: float) -> None:
+        """Look again at growing intervals. A transaction that stores no intent is spared."""
+        cluster = self._scene.cluster
+        if cluster.loop.now_us < self._next_us:
+            return
+        if progress(cluster, number) == step:
+            strike()
+        elif interval_ms < LOOK_INTERVAL_MS_MAX:
+            cluster.loop.after_ms(interval_ms, lambda: self._await_step(number, step, strike, 1.1 * interval_ms))
+
+    def _strike(self, number: int, blow: str, fault: Occurrence) -> None:
+        scene, cluster = self._scene, self._scene.cluster
+        process = cluster.machines[number].process
+        if not scene.running or self._faults.skipping or process is None or not process.alive:
+            return
+        self._next_us = cluster.loop.now_us + int(1000 * self._rng.exponential(self._mean_interval_ms))
+        for_ms = fault.rng.choice(ABSENCES_MS) * fault.rng.uniform(0.5, 1.5)
+        others = [other for other in cluster.present() if other != number]
+        reached = progress(cluster, number)
+        step = f"coordinator struck {reached}"
+        self.counts[step] = self.counts.get(step, 0) + 1
+        if (held := keys_held_by(cluster, number)) and fault.rng.chance(0.6):
+            key = fault.rng.choice(held)
+            cluster.loop.after_ms(fault.rng.exponential(10.0), lambda: self._load.touch(key, fault.rng))
+        if blow == "pause":
+            until_us = cluster.loop.now_us + int(1000 * for_ms)
+            process.pause(until_us)
+            cluster.network.process_paused(number, until_us)
+        elif blow == "isolate":
+            scene.block([pair for other in others for pair in ((number, other), (other, number))], for_ms)
+        elif blow == "one way":
+            scene.block([(other, number) for other in others], for_ms)
+        else:
+            self._faults.processes.hit(number, blow, fault)
+        scene.note(fault, blow, f"n{number}, a coordinator")
+        if reached == AFTER_COMMIT:
+            self.on_struck_after_commit(fault)

@@ -1,0 +1,71 @@
+"""What unfinished transactions have on the disks of a simulated cluster."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.base.errors import DamagedRecord
+from quorate.base.keyspace import split_storage_key
+from quorate.base.ports import Space
+from quorate.node.node import Node
+from quorate.storage.envelope import unpack
+from quorate.values.intent_types import Pending
+from quorate.values.registers.registers import pending_in
+from quorate_testing.sim.cluster.cluster import Cluster
+
+BEFORE_COMMIT: Final = "before the commit"
+AFTER_COMMIT: Final = "after the commit"
+
+
+def leftovers(cluster: Cluster) -> list[tuple[int, bytes, Pending]]:
+    """(member, storage key, its intent and marks)"""
+    found = []
+    for number in cluster.present():
+        for key, stored in cluster.machines[number].disk.values[Space.DATA].items():
+            try:
+                pending = pending_in(unpack(key, stored)[2])
+            except DamagedRecord:
+                continue
+            if pending is not None:
+                found.append((number, key, pending))
+    return found
+
+
+def keys_held_by(cluster: Cluster, coordinator: int) -> list[str]:
+    """The keys with an intent of `coordinator`."""
+    held = [key for key, one in _open(cluster) if one.intent and one.intent.coordinator == coordinator]
+    return [b":".join(split_storage_key(key)[1:]).decode() for key in held]
+
+
+def members_with_needed_commit_records(cluster: Cluster) -> list[int]:
+    """The members that have the mark of a transaction whose writes are still intents."""
+    intents = {one.intent.transaction for _, one in _open(cluster) if one.intent and one.intent.write}
+    return [
+        number
+        for number, machine in cluster.machines.items()
+        if machine.node is not None
+        and any(mark.transaction in intents for _, one in _open_at(machine.node) for mark in one.commit_records)
+    ]
+
+
+def _open(cluster: Cluster) -> list[tuple[bytes, Pending]]:
+    nodes = [machine.node for machine in cluster.machines.values() if machine.node is not None]
+    return [item for node in nodes for item in _open_at(node)]
+
+
+def _open_at(node: Node) -> list[tuple[bytes, Pending]]:
+    """Most intents are resolved before a checkpoint applies them, so they are only ever in a group's tail."""
+    latest: dict[bytes, Pending | None] = dict(node.storage.registers.open)
+    for tail in node.storage.tails.busy:
+        latest.update({key: pending_in(body) for key, body in tail.recent.items()})
+    return [(key, pending) for key, pending in latest.items() if pending is not None]
+
+
+def progress(cluster: Cluster, coordinator: int) -> str:
+    """How far the transactions of `coordinator` have come. A mark does not show whose it is."""
+    pending = [one for _, one in _open(cluster)]
+    commit_records = {mark.transaction for one in pending for mark in one.commit_records}
+    intents = {one.intent.transaction for one in pending if one.intent and one.intent.coordinator == coordinator}
+    if intents:
+        return AFTER_COMMIT if intents & commit_records else BEFORE_COMMIT
+    return "with only marks left" if commit_records else "with nothing stored"

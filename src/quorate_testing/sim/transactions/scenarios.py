@@ -1,0 +1,45 @@
+"""The games of a run. A game that is listed several times gets as many more turns."""
+
+from __future__ import annotations
+
+from quorate_testing.sim.base.random_streams import SeededRng
+from quorate_testing.sim.transactions.appends import Appends
+from quorate_testing.sim.transactions.bank import Bank
+from quorate_testing.sim.transactions.dialogue import Game, Table
+from quorate_testing.sim.transactions.features import APPENDS, BANK, PIPELINES
+from quorate_testing.sim.transactions.invariants import Leases, Tokens, Triplets
+from quorate_testing.sim.transactions.jobs import Jobs
+from quorate_testing.sim.transactions.pipelines import Pipelines
+
+
+def all_games(table: Table) -> list[Game]:
+    return [
+        *[Appends(table, keys_at_once=6, turns_per_key=20)] * 4,
+        *[Bank(table, accounts=8)] * 6,
+        *_invariants(table),
+        *_ordered(table) * 3,
+    ]
+
+
+def _invariants(table: Table) -> list[Game]:
+    return [Tokens(table, in_sets=False), Tokens(table, in_sets=True), Triplets(table), Leases(table)]
+
+
+def _ordered(table: Table) -> list[Game]:
+    """The games that need `as_redis`."""
+    return [Pipelines(table), Jobs(table)]
+
+
+def choose_games(table: Table, rng: SeededRng, features: tuple[str, ...]) -> list[Game]:
+    named: list[Game] = [Appends(table, keys_at_once=4, turns_per_key=30)] if APPENDS in features else []
+    if BANK in features:
+        named.append(Bank(table, accounts=4))
+    if PIPELINES in features:
+        named += _ordered(table)
+    if named:
+        return named
+    appends = Appends(table, keys_at_once=2 + rng.below(5), turns_per_key=rng.choice((3, 10, 30)))
+    bank = Bank(table, accounts=2 + rng.below(4))
+    others = _invariants(table)
+    games: list[Game] = [*[appends] * rng.choice((1, 3, 6)), *[bank] * rng.choice((1, 2))]
+    return [*games, *rng.sample(others, rng.below(3)), *_ordered(table) * rng.choice((0, 2))]
