@@ -11,8 +11,9 @@ from typing import Any
 
 import pytest
 
-from quorate.base.errors import Unavailable
+from quorate.base.errors import CallerError, Unavailable
 from quorate.base.limits import MIB
+from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.connections.link import Link
 from quorate.cli.main import run
 from tests.conftest import Cluster, MakeCluster, run_cli
@@ -166,6 +167,7 @@ def test_the_time_of_the_last_good_backup_survives_a_restart(make_cluster: MakeC
 
     (tmp_path / "file").touch()
     assert backup(cluster, tmp_path / "file")[0] == 1 and not reported()
+    assert b"no good backup" in cluster.output("status")
     began_s = int(time.time())
     assert backup(cluster, tmp_path / "backups")[0] == 0
     cluster.node(1).kill()
@@ -174,6 +176,9 @@ def test_the_time_of_the_last_good_backup_survives_a_restart(make_cluster: MakeC
     assert b"last good backup" in cluster.output("status") and b"Check the job" not in cluster.output("status")
     with Link(cluster.address()) as link:
         link.command("KV.BACKUP", "DONE", "20200101T000000Z")
+        with pytest.raises(CallerError) as unknown:
+            link.command("KV.BACKUP", "NOTHING")
+        assert code_of(unknown.value) is ReplyCode.BACKUP_USAGE
     assert b"Check the job" in cluster.output("status")
 
 

@@ -62,7 +62,7 @@ def test_a_store_moved_into_another_nodes_directory_is_refused(make_cluster: Mak
     shutil.copytree(paths[1] / "store", paths[0] / "store")
     done = run_cli("start", "--data", str(paths[0]))
     assert done.returncode == 1
-    assert b"belongs to another node or cluster than identity.json says" in done.stderr
+    assert b"does not belong to the node and cluster in identity.json" in done.stderr
     assert b"Traceback" not in done.stderr
 
 

@@ -260,7 +260,7 @@ def test_a_wrong_secret_ends_the_wait(run: Callable[[Any], None], tmp_path: Path
         peer = Peer(1, both)
         async with started(peer):
             wait = Wait(tmp_path / "n9", configuration(both[0], secret=secret))
-            with pytest.raises(StartupError, match="does not let this node in: wrong secret"):
+            with pytest.raises(StartupError, match="refused this node: wrong secret"):
                 await wait.result()
             wait.directory.close()
 
@@ -277,7 +277,7 @@ def test_an_address_that_is_not_a_peer_port_ends_the_wait(run: Callable[[Any], N
         async with server:
             port = server.sockets[0].getsockname()[1]
             wait = Wait(tmp_path / "n9", configuration(make_member(1, f"127.0.0.1:{port}")))
-            with pytest.raises(StartupError, match="is no peer port of a member"):
+            with pytest.raises(StartupError, match="is not a member's peer port"):
                 await wait.result()
             wait.directory.close()
 

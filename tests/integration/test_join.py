@@ -73,7 +73,7 @@ def test_a_node_waits_is_joined_serves_leaves_and_never_returns(newcomer: tuple[
     assert waiting["cluster_id"] == cluster.plan.cluster.cluster_id
     assert node.process.terminate() == 0, "whoever waits can be stopped"
     assert not (node.data / "identity.json").exists()
-    assert "waits to be joined" in refused(node.data)
+    assert "is still waiting to join" in refused(node.data)
     again = node.start(*node.flags).wait_for("waiting")
     assert again["node_id"] == waiting["node_id"]
 

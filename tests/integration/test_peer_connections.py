@@ -98,7 +98,7 @@ def test_a_member_removed_during_its_handshake_is_refused(run: Callable[[Any], N
             peer.transport.set_members([both[0]], [Departed(2, member_id(2))])
             raw.write(proof or b"")
             await raw.until_closed()
-            assert "no member any more" in await log.until("no handshake with")
+            assert "no longer a member" in await log.until("no handshake with")
             assert peer.handler.events == [] and peer_states(peer.transport) == {}
             raw.writer.close()
 

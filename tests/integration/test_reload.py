@@ -83,7 +83,7 @@ def test_clients_can_change_the_same_settings(node: Configured) -> None:
             ("request_timeout_ms", "999", "must be from 1000 to 30000"),
             ("transfer_percent", "0", "must be from 5 to 100"),
             ("cache_bytes_max", "0", "cannot be changed while the node runs"),
-            ("http_hosts", "a/b", "names of hosts"),
+            ("http_hosts", "a/b", "host names"),
         ):
             with pytest.raises(redis.ResponseError, match=reason):
                 client.config_set(name, value)

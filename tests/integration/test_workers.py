@@ -146,7 +146,7 @@ def test_a_host_joins_in_one_plan_and_exits_after_it_has_left(
     assert b"done: n4 (n4.1, n4.2) joins (ring version 5)" in joined.stdout
     addresses = joining.wait_ready()
     assert get(addresses["n4.2"], "k") == b"v"
-    assert "take them all into the cluster by one plan with: quorate join n4 --node" in joining.log()
+    assert "to add them all to the cluster in one step, run: quorate join n4 --node" in joining.log()
     left = cluster.cli("leave", "n4", "--yes")
     assert left.returncode == 0, left.stderr
     assert b"done: n4 (n4.1, n4.2) leaves (ring version 8)" in left.stdout

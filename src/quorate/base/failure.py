@@ -12,7 +12,7 @@ from quorate.base.limits import CATCH_UP_PAUSE_MS, CHANGES_MAX, MEMBERS_MAX
 from quorate.base.ranges import Body, Count, Reason, Text
 
 FailureKind = Literal["caller", "wrong type", "unavailable", "overloaded", "unknown", "stale"]
-INTERNAL_ERROR: Final = "an internal error has ended the request; the log has more"
+INTERNAL_ERROR: Final = "internal error; see the node's log for details"
 WITH_CONFLICTS: Final = "the bucket has just become always writable"
 WITHOUT_CONFLICTS: Final = "the bucket has just changed to conflicts=none"
 

@@ -24,6 +24,7 @@ class ReplyCode(Enum):
     UNKNOWN_OPTION = "unknown option '"
     WRONG_ARGUMENT_COUNT = "wrong number of arguments"
     SNAPSHOT_USAGE = "KV.SNAPSHOT takes"
+    BACKUP_USAGE = "KV.BACKUP takes"
 
 
 def code_of(error: BaseException) -> ReplyCode | None:

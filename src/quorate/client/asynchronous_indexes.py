@@ -100,7 +100,7 @@ class Index:
             after, entries, *_ = reply
             return [entry_of(key, got, self._codec) for key, got, *_ in entries], after.decode("ascii")
         except (TypeError, ValueError, AttributeError):
-            raise PeerError("the node's reply to KV.QUERY has not the shape [cursor, [[key, value] …]]") from None
+            raise PeerError("the node's reply to KV.QUERY does not have the form [cursor, [[key, value] …]]") from None
 
     async def _ask(self, action: str, *arguments: str) -> list[dict[str, Any]]:
         return await ask_indexes(self._calls, action, self._bucket, *arguments)
@@ -198,7 +198,9 @@ class Changes:
             ]
             return changes, cursor.decode("ascii"), bool(more)
         except (TypeError, ValueError, AttributeError, IndexError):
-            raise PeerError("the node's reply to KV.CHANGES has not the shape [cursor, [change …], more]") from None
+            raise PeerError(
+                "the node's reply to KV.CHANGES does not have the form [cursor, [change …], more]"
+            ) from None
 
     async def _wait(self, waiter: Calls) -> bool:
         """Wait at a node for the next change. False if that fails, as it does with Quorate 0.10."""

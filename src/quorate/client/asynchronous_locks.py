@@ -80,7 +80,7 @@ class Lock:
         the lock may be taken; it then expires.
         """
         if self._token:
-            raise CallerError("this object holds the lock already: release it, or make another object for the lock")
+            raise CallerError("this object already holds the lock: release it, or create another lock object")
         self._holder = f"{gethostname()}, process {getpid()}, {urandom(8).hex()}"
         pauses = contention_pauses((monotonic() + self._timeout_s) * 1000)
         condition: dict[str, Any] = {"if_absent": True}

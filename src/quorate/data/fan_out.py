@@ -30,7 +30,7 @@ async def for_each(session: Session, items: Sequence[Item], operation: Callable[
     if not fan_out.errors:
         return fan_out.results
     if not session.progress:
-        session.progress = f"{fan_out.succeeded} of {len(items)} keys are done, the others are not, or may be"
+        session.progress = f"only {fan_out.succeeded} of {len(items)} keys are known to be done"
     unknown = [error for error in fan_out.errors if isinstance(error, Failed) and error.failure.kind == "unknown"]
     raise (unknown or fan_out.errors)[0]
 

@@ -194,12 +194,18 @@ def voters(ring: StagedRing) -> tuple[int, ...]:
 def to_value(metadata: ClusterMetadata, forced: int) -> RingValue:
     """Encode `metadata` for Paxos. Raises `CallerError` if it is too large."""
     if len(metadata.buckets.buckets) > BUCKETS_MAX:
-        raise CallerError(f"{BUCKETS_MAX} buckets have properties of their own, and there may be no more")
+        raise CallerError(
+            f"at most {BUCKETS_MAX} buckets can have their own properties. Reset those of unused buckets, or use the "
+            "defaults"
+        )
     if len(metadata.switching) > BUCKETS_MAX:
-        raise CallerError("too many buckets are changing conflicts; try again later")
+        raise CallerError("too many buckets are changing their conflicts setting; try again later")
     body = msgspec.msgpack.encode(metadata)
     if len(body) > RING_BYTES_MAX:
-        raise CallerError(f"ring and bucket properties would take {len(body)} bytes; the limit is {RING_BYTES_MAX}")
+        raise CallerError(
+            f"the ring and the bucket properties would take {len(body)} bytes, and the limit is {RING_BYTES_MAX}. "
+            "Reset the properties of unused buckets"
+        )
     ring = metadata.ring
     return RingValue(ring.cluster_id, forced, ring.version, voters(ring), body)
 
@@ -246,26 +252,26 @@ def of_value(value: RingValue) -> ClusterMetadata:
     try:
         metadata = _decode(value.body)
     except (ValueError, RecursionError) as error:
-        raise PeerError(f"the ring that was told of cannot be read: {error}") from error
+        raise PeerError(f"cannot read the received ring: {error}") from error
     if metadata.level < MIGRATING_LEVEL:
         raise PeerError(f"a ring has feature level {metadata.level}, and this version needs {MIGRATING_LEVEL}")
     if metadata.level > FEATURE_LEVEL_MAX:
         raise PeerError(f"the cluster has feature level {metadata.level}, which needs a newer version of Quorate")
     ring = metadata.ring
     if (ring.cluster_id, ring.version, voters(ring)) != (value.cluster_id, value.version, value.voters):
-        raise PeerError("a ring that was told of is not the one that its envelope says")
+        raise PeerError("a received ring does not match its envelope")
     sides = [side_of(ring)]
     if ring.transition is not None:
         sides += [ring.transition.before, ring.transition.after]
     if SLOTS % len(ring.owners):
-        raise PeerError(f"a ring that was told of has {len(ring.owners)} partitions, which is no power of two")
+        raise PeerError(f"a received ring has {len(ring.owners)} partitions, which is not a power of two")
     known = {member.number: True for member in ring.members}
     for side in sides:
         members = {member.number: True for member in side.members}
         if len(side.owners) != len(ring.owners) or any(number not in known for number in members):
-            raise PeerError("a ring that was told of has not the same partitions and members on both sides")
+            raise PeerError("the two sides of a received ring's plan have different partitions or members")
         if any(owner not in members for owner in side.owners):
-            raise PeerError("in a ring that was told of, partitions are owned by numbers that no member has")
+            raise PeerError("a received ring has partitions whose owners are not members")
     for side in sides if ring.transition is None else sides[1:]:
         _check_regions(side)
     _check_tables(metadata)
@@ -277,10 +283,10 @@ def _check_regions(side: Side) -> None:
     members = {region: {one.number: True for one in found} for region, found in members_by_region(side.members).items()}
     owners = owners_by_region(side)
     if members.keys() != owners.keys() or len(owners) != 1 + len(side.further):
-        raise PeerError("a ring that was told of has not the same regions as its members")
+        raise PeerError("a received ring's regions differ from those of its members")
     for region, found in owners.items():
         if len(found) != len(side.owners) or any(owner not in members[region] for owner in found):
-            raise PeerError("in a ring that was told of, partitions are owned by members of another region")
+            raise PeerError("a received ring has partitions whose owners are in another region")
 
 
 def without_secrets(value: RingValue) -> RingValue:
@@ -306,7 +312,7 @@ def _check_tables(metadata: ClusterMetadata) -> None:
             for properties in table.all_properties().values() if table is not None else ():
                 properties.validate()
     except CallerError as error:
-        raise PeerError(f"a ring that was told of has an impossible bucket: {error}") from error
+        raise PeerError(f"a received ring has an invalid bucket: {error}") from error
 
 
 def of_another_cluster(value: RingValue, cluster_id: str, peers: Mapping[str, str]) -> RingValue:

@@ -51,7 +51,7 @@ from quorate.values.requests import AGE_MAX_MS, ForwardPut, PutRequest
 
 log: Final = logging.getLogger(__name__)
 
-DISK_IS_BUSY: Final = Failure("overloaded", "too many requests wait for this node's disk", [], 100)
+DISK_IS_BUSY: Final = Failure("overloaded", "too many requests are waiting for this node's disk", [], 100)
 _FORWARDS: Final = frozenset({ForwardGet, ForwardPut, ForwardExpiry})
 _READS: Final = frozenset({Read, HintedRead})
 _WRITES: Final = frozenset({Write, PartialWrite, HintedWrite, FarWrite})

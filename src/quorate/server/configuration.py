@@ -191,10 +191,12 @@ def load_configuration(path: Path | None, flags: Mapping[str, Any]) -> NodeConfi
     """Read the configuration file, and override it with the `flags` that are not None. Raises `StartupError`."""
     settings = _read_toml(path) if path is not None else {}
     if "new_cluster" in settings:
-        raise StartupError(f"new_cluster in {path}: remove it, and use --new-cluster for the first start only")
+        raise StartupError(
+            f"{path} must not set new_cluster: remove it, and use --new-cluster for the first start only"
+        )
     for name in ("accept_partial_transactions", "restored"):
         if name in settings:
-            raise StartupError(f"{name} in {path}: remove it, and give it on the command line")
+            raise StartupError(f"{name} cannot be set in {path}: remove it, and give it on the command line")
     settings.update({name: value for name, value in flags.items() if value is not None})
     for name in ("join", "peers"):
         if isinstance(text := settings.get(name), str):
@@ -208,7 +210,7 @@ def load_configuration(path: Path | None, flags: Mapping[str, Any]) -> NodeConfi
     try:
         configuration = msgspec.convert(settings, NodeConfiguration)
     except msgspec.ValidationError as error:
-        raise StartupError(f"bad configuration{f' in {path}' if path else ''}: {error}") from None
+        raise StartupError(f"invalid configuration{(f' in {path}' if path else '')}: {error}") from None
     check_configuration(configuration)
     return configuration
 
@@ -228,7 +230,7 @@ def check_exposure(listen: Mapping[str, str], password: str, secret: bytes, inse
         return f"INSECURE: {', '.join(exposed)} can be reached by other machines without {lacking}"
     raise StartupError(
         f"refusing to listen on {', '.join(exposed)} without {lacking}: anyone who reaches it could read and change "
-        f"all data. Configure {lacking}, listen on 127.0.0.1, or say --insecure"
+        f"all data. Configure {lacking}, listen on 127.0.0.1, or add --insecure"
     )
 
 
@@ -249,8 +251,8 @@ def check_advertised(listen: str, advertise: str, what: str) -> str:
         return advertise
     if is_wildcard(parse_address(listen, f"{what}_listen")[0]):
         raise StartupError(
-            f"{what}_listen is {listen}, which says nothing to other machines; "
-            f"set {what}_advertise to the address that they reach this node by"
+            f"{what}_listen is {listen}, which other machines cannot connect to; set {what}_advertise to this node's "
+            "reachable address"
         )
     return listen
 
@@ -330,7 +332,7 @@ def check_configuration(configuration: NodeConfiguration) -> None:
     _check_others(configuration)
     for name in configuration.http_hosts:
         if not name or len(name) > LABEL_LENGTH_MAX or not name.isprintable() or any(mark in name for mark in "/: "):
-            raise StartupError(f"http_hosts are names of hosts without a port; got '{name[:64]}'")
+            raise StartupError(f"http_hosts must be host names without a port; got '{name[:64]}'")
     _check_labels(configuration)
     for name, least, most in (
         ("value_bytes_max", KIB, VALUE_BYTES_CEILING),
@@ -361,7 +363,9 @@ def check_configuration(configuration: NodeConfiguration) -> None:
     _check_sentinel_name(configuration.sentinel_name)
     files = (configuration.peer_certificate, configuration.peer_key, configuration.peer_authority)
     if any(files) and not all(files):
-        raise StartupError("peer_certificate, peer_key and peer_authority belong together: set all of them, or none")
+        raise StartupError(
+            "peer_certificate, peer_key and peer_authority must be set together: set all of them, or none"
+        )
 
 
 def _check_others(configuration: NodeConfiguration) -> None:
@@ -373,14 +377,16 @@ def _check_others(configuration: NodeConfiguration) -> None:
         if len(set(addresses)) < len(addresses) or len(addresses) > MEMBERS_MAX:
             raise StartupError(f"{name}: name each node once, and at most {MEMBERS_MAX}")
     if configuration.new_cluster and (configuration.join or configuration.cluster):
-        raise StartupError("--new-cluster makes a cluster, --join and --cluster name one: choose one of them")
+        raise StartupError(
+            "--new-cluster creates a cluster, but --join and --cluster refer to an existing one. Use only one of them"
+        )
     if configuration.peers and (configuration.join or configuration.new_cluster):
         raise StartupError(
             "--peers both starts a new cluster and joins a running one: remove "
             + ("--join" if configuration.join else "--new-cluster")
         )
     if configuration.join and (configuration.partitions or configuration.grace_s):
-        raise StartupError("partitions and grace_s are settled when a cluster is made; a node that joins has none")
+        raise StartupError("partitions and grace_s apply only to a new cluster. Remove them from a node that joins")
     if configuration.join and configuration.conflicts:
         raise StartupError(
             "--conflicts applies to a new cluster, not to a node that joins. To change a running cluster: "
@@ -393,14 +399,16 @@ def _check_labels(configuration: NodeConfiguration) -> None:
     for what, length_max in (("name", NAME_LENGTH_MAX), *((label, LABEL_LENGTH_MAX) for label in labels)):
         text = getattr(configuration, what)
         if len(text) > length_max or not text.isprintable():
-            raise StartupError(f"a node's {what} has at most {length_max} printable characters; got {text[:64]!r}")
+            raise StartupError(
+                f"a node's {what} must have at most {length_max} printable characters; got {text[:64]!r}"
+            )
     # A region's name cannot have a comma, because buckets list their regions as "eu,us".
     if "," in configuration.region:
-        raise StartupError(f"a region's name has no comma; got '{configuration.region}'")
+        raise StartupError(f"a region name must not contain a comma; got '{configuration.region}'")
     if configuration.weight is not None and not 1 <= configuration.weight <= MEMBER_WEIGHT_MAX:
         raise StartupError(f"weight must be from 1 to {MEMBER_WEIGHT_MAX}; got {configuration.weight}")
     if not 0 <= configuration.workers <= WORKERS_MAX:
-        raise StartupError(f"a host has from 1 to {WORKERS_MAX} workers; got {configuration.workers}")
+        raise StartupError(f"workers must be from 1 to {WORKERS_MAX}; got {configuration.workers}")
 
 
 class CacheBytes(NamedTuple):

@@ -498,8 +498,8 @@ class NodeProcess:
         ids = {gone.number: gone.id for gone in ring.departed} | {member.number: member.id for member in ring.members}
         if ring.cluster_id != identity.cluster_id or ids.get(identity.number, identity.node_id) != identity.node_id:
             raise StartupError(
-                f"the store in {self.directory.store_path} belongs to another node or cluster than identity.json "
-                "says; put back what was moved, or give another --data directory"
+                f"the store in {self.directory.store_path} does not belong to the node and cluster in identity.json; "
+                "put back the files that were moved, or use another --data directory"
             )
 
     def _on_departed(self, node: Node) -> None:
@@ -508,7 +508,7 @@ class NodeProcess:
             return
         identity, ring = self._standing.identity, node.ring()
         left = any(gone.id == identity.node_id for gone in ring.departed)
-        reason = f"has left cluster {ring.cluster_id}" if left else "was never joined: its plan was taken back"
+        reason = f"has left cluster {ring.cluster_id}" if left else "never joined, because its plan was aborted"
         at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         try:
             self.directory.retire(Retirement(identity.name, reason, at))

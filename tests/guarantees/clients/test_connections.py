@@ -29,7 +29,7 @@ UNKNOWN_COMMAND = b"-ERR unknown command 'KV.RING'\r\n"
 WEB_SERVER = b"HTTP/1.1 400 Bad Request\r\n\r\n"
 
 BAD_SEEDS = {
-    "full": (FULL, "takes no more connections"),
+    "full": (FULL, "has reached its connection limit"),
     "a plain Redis": (UNKNOWN_COMMAND, "not the client port of a Quorate node"),
     "a web server": (WEB_SERVER, "not the client port of a Quorate node"),
     "silent": (HANG, "no answer|no connection"),

@@ -110,7 +110,7 @@ def test_a_new_node_that_never_connects_is_named() -> None:
     assert isinstance(begun, Admin) and begun.document["blocked"] == [], "it is about to connect"
     cluster.world.run(15_000)
     (blocked,) = transfers(cluster, 1)["blocked"]
-    assert "n4: not answering" in blocked and "taken back" in blocked
+    assert "n4: not answering" in blocked and "abort" in blocked
     assert isinstance(cluster.abort(1), Admin)
     cluster.until_steady()
 

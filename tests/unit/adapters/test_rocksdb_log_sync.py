@@ -119,7 +119,7 @@ def test_waiting_requests_are_bounded(bench: Bench, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(log_sync, "IN_FLIGHT_REQUESTS_MAX", 3)
     for name in "abc":
         bench.request(name)
-    with pytest.raises(StorageError, match="3 syncs wait for the disk"):
+    with pytest.raises(StorageError, match="3 syncs are waiting for the disk"):
         bench.request("d")
     for _ in range(3):
         bench.disk.allowed.release()

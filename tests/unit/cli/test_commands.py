@@ -215,7 +215,7 @@ def test_error_replies_become_the_matching_exceptions() -> None:
         assert type(reply_error(text)) is kind
     overloaded = reply_error("OVERLOADED retry-after-ms=70 busy")
     assert isinstance(overloaded, Overloaded)
-    assert (str(overloaded), overloaded.retry_after_ms) == ("busy; ask again in 70 ms", 70)
+    assert (str(overloaded), overloaded.retry_after_ms) == ("busy; retry in 70 ms", 70)
 
 
 def test_a_link_reads_replies_in_pieces(node: Callable[..., ScriptedNode]) -> None:
@@ -236,7 +236,7 @@ def test_the_first_usable_node_of_several_is_used(
     assert capfd.readouterr().out == "hello"
     assert run(["get", "b", "k", "--node", bad]) == 5
     told = capfd.readouterr().err
-    for words in ("connection refused", "takes no more connections", "unknown command"):
+    for words in ("connection refused", "has reached its connection limit", "unknown command"):
         assert words in told
 
 

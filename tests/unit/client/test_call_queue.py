@@ -43,12 +43,12 @@ def test_a_call_waits_while_the_queue_moves_and_a_retry_until_its_deadline(loop)
         assert retry.done()
         late = joined(loop, queue, now_ms, 50, retry=True)
         queue.give_up(now_ms + 51)
-        assert "no room" in late.result()
+        assert "too many calls" in late.result()
     assert all(other.result() == "" for other in others)
     queue.give_up(549)
     assert not last.done()
     queue.give_up(550)
-    assert "no room" in last.result()
+    assert "too many calls" in last.result()
 
 
 def test_no_call_waits_forever(loop) -> None:

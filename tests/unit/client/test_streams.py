@@ -252,7 +252,7 @@ def test_waiting_for_a_slot_ends_with_a_slot_or_a_timeout() -> None:
         traffic.in_flight = CALLS_IN_FLIGHT_MAX
         first, cancelled, third = (asyncio.create_task(traffic.room(60_000.0, retry=False)) for _ in range(3))
         await admission()
-        assert "no room" in await traffic.room(1.0)
+        assert "too many calls" in await traffic.room(1.0)
         traffic.in_flight -= 1
         traffic.admit()
         traffic.in_flight += 1  # The first call is sent.

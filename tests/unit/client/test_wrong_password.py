@@ -111,7 +111,7 @@ def test_the_limit_for_guesses_is_reported_to_the_caller(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         for node in cluster.nodes:
             refuse(node, TOO_MANY)
-        with pytest.raises(Overloaded, match=r"^too many wrong passwords .*; ask again in 5000 ms$") as caught:
+        with pytest.raises(Overloaded, match=r"^too many wrong passwords .*; retry in 5000 ms$") as caught:
             async with connected(flavour, cluster.seeds, password="wrong"):
                 pass
         assert caught.value.retry_after_ms == 5_000
@@ -125,7 +125,7 @@ def test_the_limit_for_guesses_is_reported_to_the_caller(flavour: str) -> None:
     ("reply", "error", "words"),
     [
         (b"-WRONGPASS wrong\r\n", CallerError, "the password is wrong, or there is no such user"),
-        (TOO_MANY, Overloaded, "too many wrong passwords from this address; ask again in 5000 ms"),
+        (TOO_MANY, Overloaded, "too many wrong passwords from this address; retry in 5000 ms"),
     ],
 )
 def test_a_command_asks_each_node_once(

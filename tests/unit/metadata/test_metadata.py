@@ -57,13 +57,13 @@ def test_a_value_that_does_not_match_its_envelope_is_refused() -> None:
         changed(value, voters=(1, 2, 3)),
         changed(value, cluster_id="d" * 32),
     ):
-        with pytest.raises(PeerError, match="not the one that its envelope says"):
+        with pytest.raises(PeerError, match="does not match its envelope"):
             of_value(wrong)
 
 
 @pytest.mark.parametrize("body", [b"", b"\xc1", b"\x80", msgspec.msgpack.encode([1, 2]), b"\x91" * 100_000])
 def test_a_value_that_holds_no_metadata_is_refused(body: bytes) -> None:
-    with pytest.raises(PeerError, match="cannot be read"):
+    with pytest.raises(PeerError, match="cannot read"):
         of_value(changed(to_value(steady(), 0), body=body))
 
 
@@ -74,11 +74,11 @@ def test_an_unusable_ring_is_refused() -> None:
     short = msgspec.structs.replace(joint.transition, after=Side(joint.members, [1]))
     strange = msgspec.structs.replace(joint.transition, after=Side(joint.members, [7] * 16))
     for ring, text in (
-        (msgspec.structs.replace(good, owners=[]), "cannot be read"),
-        (msgspec.structs.replace(good, owners=[1] * 15), "no power of two"),
-        (msgspec.structs.replace(good, owners=[9] * 16), "owned by numbers that no member has"),
-        (msgspec.structs.replace(joint, transition=short), "not the same partitions"),
-        (msgspec.structs.replace(joint, transition=strange), "owned by numbers that no member has"),
+        (msgspec.structs.replace(good, owners=[]), "cannot read"),
+        (msgspec.structs.replace(good, owners=[1] * 15), "not a power of two"),
+        (msgspec.structs.replace(good, owners=[9] * 16), "owners are not members"),
+        (msgspec.structs.replace(joint, transition=short), "different partitions"),
+        (msgspec.structs.replace(joint, transition=strange), "owners are not members"),
     ):
         with pytest.raises(PeerError, match=text):
             of_value(to_value(with_ring(ring), 0))
@@ -87,7 +87,7 @@ def test_an_unusable_ring_is_refused() -> None:
 def test_oversized_metadata_is_refused_before_it_is_proposed(monkeypatch: pytest.MonkeyPatch) -> None:
     found = steady()
     monkeypatch.setattr(module, "BUCKETS_MAX", 0)
-    with pytest.raises(CallerError, match="0 buckets have properties of their own"):
+    with pytest.raises(CallerError, match="0 buckets can have their own properties"):
         to_value(found, 0)
     monkeypatch.undo()
     monkeypatch.setattr(module, "RING_BYTES_MAX", 100)

@@ -49,8 +49,8 @@ class Presence:
             raise StorageError(f"another directory has taken the place of {self._directory}; {_REMEDY}")
         if not (writable and os.access(self._directory, os.W_OK | os.X_OK)):
             raise StorageError(
-                f"the data directory {self._directory} has become read-only: look into the kernel's log and the"
-                " directory's permissions, make it writable, then restart the node"
+                f"the data directory {self._directory} has become read-only: check the kernel's log and the "
+                "directory's permissions, make it writable, then restart the node"
             )
 
 

@@ -18,13 +18,13 @@ _ADVICE: Final = {
     errno.ENOSPC: "free some space, then restart the node",
     errno.EDQUOT: "raise the quota or free some space, then restart the node",
     errno.EIO: "the disk is failing: replace it, then start the node with an empty data directory",
-    errno.EROFS: "the file system is read-only: look into the kernel's log, repair and remount it, then restart",
+    errno.EROFS: "the file system is read-only: check the kernel's log, repair and remount it, then restart",
     errno.EACCES: "give the user that runs the node read and write access",
     errno.EPERM: "give the user that runs the node read and write access",
     errno.EMFILE: "raise the limit on open files (ulimit -n), then restart the node",
     errno.ENFILE: "the machine ran out of file handles: raise fs.file-max, then restart the node",
     errno.ENOENT: "restore the directory, or move it away and start the node with an empty one: its peers will fill it",
-    errno.ENOTDIR: "a file stands where a directory is needed: name another data directory",
+    errno.ENOTDIR: "the path is a file, not a directory: choose another data directory",
 }
 _ADVICE_BY_TEXT: Final = {os.strerror(number): (number, advice) for number, advice in _ADVICE.items()}
 _NAMES_A_FILE: Final = re.compile(r"\d\.sst\b|MANIFEST-\d")
@@ -69,7 +69,7 @@ def write_error(path: Path, error: Exception) -> StorageError:
 
 def sync_error(path: Path, error: Exception) -> StorageError:
     """Translate the error of a failed log sync, after which it is unknown which writes are on the disk."""
-    return StorageError(f"cannot bring the log of {path} to the disk: {explain(error)}")
+    return StorageError(f"cannot sync the log of {path} to disk: {explain(error)}")
 
 
 def damaged_store(path: Path, reason: str) -> DamagedStore:

@@ -57,7 +57,7 @@ class LogSyncer:
         """
         if self._unanswered >= IN_FLIGHT_REQUESTS_MAX:
             raise StorageError(
-                f"{self._unanswered} syncs wait for the disk: look into the kernel's log, then restart the node"
+                f"{self._unanswered} syncs are waiting for the disk: check the kernel's log, then restart the node"
             )
         self._unanswered += 1
         self._requests.put(done)

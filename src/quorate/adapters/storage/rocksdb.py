@@ -175,7 +175,7 @@ class RocksDbEngine:
         if self._closed:
             self._refuse()
         if (self._families[Space.DATA].property_int_value(_MEMTABLES_BYTES) or 0) >= self._pinned_bytes_max:
-            raise Overloaded("earlier snapshots hold too much memory")
+            raise Overloaded("open snapshots are using too much memory; retry when other exports have finished")
         try:
             pin = RocksDbPin(self._families[Space.DATA], self._read_failed, self.reads)
         except Exception as error:

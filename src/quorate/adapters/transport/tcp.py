@@ -319,7 +319,7 @@ class TcpTransport:
         assert self._handler is not None
         number = peer.number
         if not self._roster.admits(peer):
-            connection.end(PeerError(f"{peer.name} is no member any more"))
+            connection.end(PeerError(f"{peer.name} is no longer a member"))
             return
         if number in self._cut_from or self._is_crossed(connection, number):
             connection.end(None)
@@ -334,7 +334,7 @@ class TcpTransport:
             older.end(None)
             if not self._roster.admits(peer):
                 # The handler's `on_disconnected` has just removed or replaced the member.
-                connection.end(PeerError(f"{peer.name} is no member any more"))
+                connection.end(PeerError(f"{peer.name} is no longer a member"))
                 return
         self._roster.welcome(peer)
         connection.admit(number, self._counters.setdefault(number, PeerCounters()), self._roster.is_far(number))

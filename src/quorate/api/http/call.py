@@ -30,7 +30,7 @@ Result = TypeVar("Result")
 Arguments = TypeVarTuple("Arguments")
 
 JSON_TYPE = "application/json"
-NO_ROOM = "requests of other clients take up all memory for large values; retry later"
+NO_ROOM = "other clients are using all of this node's memory for large values; retry later"
 NO_ROOM_RETRY_MS = 1_000
 
 

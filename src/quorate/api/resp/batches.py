@@ -44,9 +44,9 @@ _LOADING: Final = ("script", "function")
 _COMMANDS_PER_STEP: Final = 1_024
 _ARGUMENTS_PER_STEP: Final = 8_192
 _IN_THE_MIDDLE: Final = (
-    "nothing was done: '{}' cannot be part of a transaction, and cannot be moved out of this one. That holds for KV "
-    "commands, commands on all keys, and commands that also use a key of an always-writable bucket. "
-    "Send it before MULTI or after EXEC"
+    "nothing was done: '{}' cannot be part of a transaction, and cannot be moved out of this one. This applies to KV "
+    "commands, commands on all keys, and commands that also use a key of an always-writable bucket. Send it before "
+    "MULTI or after EXEC"
 )
 _TOO_MANY_REPLIES: Final = (
     f"nothing was done: the replies of a transaction have at most {limits.TRANSACTION_REPLIES_BYTES_MAX} bytes"
@@ -341,7 +341,9 @@ class _Batch:
                 if self._bodies_bytes > limits.TRANSACTION_REPLIES_BYTES_MAX:
                     raise CallerError(_TOO_MANY_REPLIES)
                 if self._bodies_bytes > limits.CLIENT_UNCOUNTED_BYTES and not call.connected:
-                    raise CallerError("the connection is closed, maybe for lack of memory")
+                    raise CallerError(
+                        "the connection is closed, possibly because the node ran out of memory for clients"
+                    )
                 if clock.monotonic_ms() > step_ends_ms:
                     await call.pause()
                     step_ends_ms = clock.monotonic_ms() + limits.ISOLATED_STEP_MS

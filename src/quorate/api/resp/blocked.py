@@ -38,7 +38,7 @@ from quorate.data.types import queues
 from quorate.data.waiting import POLL_MS, Line, Timer
 from quorate.dynamo.versions.record_types import Context
 
-_ENDED: Final = Failure("caller", "the client has left")
+_ENDED: Final = Failure("caller", "the client has disconnected")
 _AGAIN: Final = Failure("overloaded", "the attempt has taken nothing, and is repeated", [], 10)
 _YIELD_MS: Final = 50
 """How long a client waits to reach the front of an earlier key's line. Older clients may empty that key first."""

@@ -52,7 +52,7 @@ from quorate.interface.store import Store
 from quorate.metadata.users import NOTHING, Account
 from quorate.net.age import FrameAge
 
-NO_ROOM: Final = "requests of other clients take up all memory for large values; retry later"
+NO_ROOM: Final = "other clients are using all of this node's memory for large values; retry later"
 _ERROR_PREFIX: Final = 45  # "-"
 _ORDERED_KEYS_MAX: Final = 8_192
 """A command with more keys runs alone, because entering the lanes of all of them would stall the node."""

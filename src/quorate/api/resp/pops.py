@@ -31,7 +31,7 @@ from quorate.data.transactions.runner import atomically
 from quorate.data.types import queues, strings
 from quorate.dynamo.versions.record_types import Context
 
-IN_DOUBT: Final = Failure("unknown", "the write got no answer; if it has taken an element, the node will put it back")
+IN_DOUBT: Final = Failure("unknown", "the write got no answer; if it removed an element, the node will put it back")
 _LOCKED_IN_DOUBT_MS: Final = 500
 """How long a write with an unknown outcome keeps other transactions on its keys waiting."""
 

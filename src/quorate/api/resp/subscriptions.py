@@ -121,7 +121,7 @@ class Subscriptions:
         for name in new:
             check_channel(name)
         if subscriber.subscriptions + len(new) > limits.SUBSCRIPTIONS_MAX:
-            raise CallerError(f"a client has at most {limits.SUBSCRIPTIONS_MAX} subscriptions; use a pattern")
+            raise CallerError(f"a client can have at most {limits.SUBSCRIPTIONS_MAX} subscriptions; use a pattern")
         if self._held_bytes + sum(map(_held_bytes, new)) > limits.SUBSCRIPTIONS_BYTES_MAX:
             raise CallerError("this node has no room for more subscriptions; use another node, or patterns")
 
@@ -199,6 +199,6 @@ def _held_bytes(name: bytes) -> int:
 
 def check_channel(name: bytes) -> None:
     if name == CURSOR_CHANNEL:
-        raise CallerError("this channel is reserved for the nodes")
+        raise CallerError("this channel is reserved for the nodes. Use another name")
     if len(name) > limits.KEY_BYTES_MAX:
         raise CallerError(f"the name of a channel has at most {limits.KEY_BYTES_MAX} bytes; this one has {len(name)}")

@@ -289,6 +289,6 @@ def reply_error(text: str) -> QuorateError:
         return CallerError("this cluster needs TLS. Use --tls, or name the CA of its certificates with --ca")
     failure = failure_of_error(text)
     if failure.kind is FailureKind.OVERLOADED:
-        message = f"{failure.message}; ask again in {failure.retry_after_ms} ms"
+        message = f"{failure.message}; retry in {failure.retry_after_ms} ms"
         return Overloaded(message, failure.retry_after_ms)
     return _ERRORS[failure.kind](failure.message)

@@ -108,6 +108,8 @@ def _print_status(document: dict[str, Any], each: bool) -> None:
     show_line(f"{document['partitions']} partitions, as {seen_by} sees it{_versions_in_use(document)}")
     if (age_s := backup_age_s(document)) is not None:
         show_line(f"last good backup: {duration_text(age_s)} ago")
+    else:
+        show_line("no good backup recorded; see `quorate backup --help`")
     if transfers["plan"] is not None:
         show_line(f"{plan_text(transfers)}; `quorate transfers` shows its progress")
     warnings = document.get("warnings", [])

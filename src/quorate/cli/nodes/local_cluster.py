@@ -132,8 +132,8 @@ def plan_cluster(
     for option, (asked, is_now) in has.items():
         if asked is not None and asked != is_now:
             raise StartupError(
-                f"the cluster in {os.path.relpath(path)} was created with {option} {is_now}, which cannot be changed "
-                f"here: leave {option} out to resume it, or give another --data for a new cluster"
+                f"the cluster in {os.path.relpath(path)} was created with {option} {is_now}, which cannot be changed: "
+                f"leave {option} out to resume it, or give another --data for a new cluster"
             )
     if as_redis and not known.as_redis:
         raise StartupError(f"the cluster in {path} was created without --as-redis. Leave it out, or use another --data")

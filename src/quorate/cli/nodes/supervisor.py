@@ -374,7 +374,7 @@ class Control:
         child = self.children.get(name)
         if child is None or action not in ACTIONS:
             known = ", ".join(self.children)
-            return LocalRefusal("unknown", f"no node called '{name[:64]}' runs here; there are: {known}")
+            return LocalRefusal("unknown", f"no node named '{name[:64]}' runs here. Nodes: {known}")
         state = state_of(child)
         if action not in MAY_FOLLOW[state]:
             possible = ", ".join(MAY_FOLLOW[state])
@@ -393,7 +393,9 @@ class Control:
                 try:
                     await asyncio.wait_for(child.ended.wait(), END_TIMEOUT_S)
                 except TimeoutError:
-                    return LocalRefusal("unavailable", f"{name} was killed and is still there; see what `up` prints")
+                    return LocalRefusal(
+                        "unavailable", f"{name} was killed but is still running; see the output of `quorate up`"
+                    )
             case "start":
                 await self.start(name)
             case "cut" | "heal":

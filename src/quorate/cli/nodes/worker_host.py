@@ -149,7 +149,7 @@ class WorkerHost:
     def announce_waiting(self, children: list[Child]) -> None:
         names = ", ".join(child.spec.name for child in children)
         command = f"{program_name()} join {shell_word(self.name)} --node {children[0].waits_at}"
-        self._say(f"{names}: take them all into the cluster by one plan with: {command}", "waiting")
+        self._say(f"{names}: to add them all to the cluster in one step, run: {command}", "waiting")
 
     def _say(self, text: str, what: str) -> None:
         if self.configuration.log_format == "text":
@@ -171,9 +171,7 @@ class WorkerHost:
             )
         joins = self.configuration.join or self.configuration.peers
         if not self.name and self.configuration.cluster and not joins:
-            raise StartupError(
-                "the members of a cluster file have names. Add --name, what those of the workers begin with"
-            )
+            raise StartupError("with a cluster file, workers need a host name. Add --name")
         self.name = self.name or (socket.gethostname() if joins else NAME_DEFAULT)
         if Path(self.name).name != self.name or len(worker_name(self.name, self.workers)) > NAME_LENGTH_MAX:
             raise StartupError(
@@ -265,8 +263,8 @@ class WorkerHost:
                 return {"cluster": str(known_by), "join": "", "peers": ""}
             if not joins and not given:
                 raise StartupError(
-                    f"{name} is no member yet, and its siblings are: say --join HOST:PORT, the peer address of any "
-                    "member"
+                    f"{name} is not a member yet, but the host's other workers are. Add --join HOST:PORT with any "
+                    "member's peer address"
                 )
         return {**given, **joins}
 

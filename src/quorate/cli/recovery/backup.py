@@ -23,6 +23,7 @@ import click
 
 from quorate.base.errors import CallerError, Forbidden, NewerFormat, QuorateError, Unavailable
 from quorate.base.plain_text import printable
+from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.options import json_option
 from quorate.cli.connections.cluster_link import pause
 from quorate.cli.connections.link import Cluster, node_options
@@ -239,7 +240,7 @@ def _prune(members: list[dict[str, Any]], cluster: Cluster, path: str, keep: int
                 try:
                     reply = link.document("KV.BACKUP", "PRUNE", path, keep, good_id)
                 except CallerError as error:
-                    if "KV.BACKUP takes" not in str(error):
+                    if code_of(error) is not ReplyCode.BACKUP_USAGE:
                         raise
                     reply = link.document("KV.BACKUP", "PRUNE", path, keep)  # The node runs 0.10, which takes no id.
                 removed.update(reply["removed"])

@@ -240,7 +240,7 @@ class _Restore:
         if not (empty or self.merge or self.replace):
             what = f"bucket {target.decode(errors='replace')}" if target else "the cluster"
             raise CallerError(
-                f"{what} holds data already. To load old values beside it, add --bucket BUCKET --as NAME. To fill in "
+                f"{what} already holds data. To load old values beside it, add --bucket BUCKET --as NAME. To fill in "
                 "only what is missing, add --merge. To return to the backup, or to finish an interrupted restore, add "
                 "--replace"
             )

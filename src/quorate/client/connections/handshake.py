@@ -97,7 +97,7 @@ class Handshake(msgspec.Struct, frozen=True):
         if self.cluster_id is None and failure.kind in _TOLD_AT_FIRST:
             return failure
         if failure.kind is FailureKind.OVERLOADED:
-            return _not_sent(f"{failure.message}; ask again in {failure.retry_after_ms} ms")
+            return _not_sent(f"{failure.message}; retry in {failure.retry_after_ms} ms")
         if failure.kind is not FailureKind.REFUSED:
             return _not_sent(failure.message)
         return _not_sent(f"the node does not show that it belongs to cluster {self.cluster_id}: {failure.message}")

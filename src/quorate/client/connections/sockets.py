@@ -66,7 +66,7 @@ def _failure_of(error: Exception, timeout_ms: float) -> AttemptFailure:
         return AttemptFailure(FailureKind.TIMED_OUT, f"no answer within {timeout_ms:.0f} ms")
     if isinstance(error, OSError):
         return AttemptFailure(FailureKind.LOST, f"the connection was lost ({error.strerror or error})")
-    return AttemptFailure(FailureKind.MALFORMED, f"the node does not speak RESP as it should: {error}")
+    return AttemptFailure(FailureKind.MALFORMED, f"the node sent an invalid RESP reply: {error}")
 
 
 class Connection:
@@ -106,7 +106,7 @@ class Connection:
             while len(replies) < count:
                 replies.append(self._receive(deadline_ms))
             if self._reader.has_data():
-                raise hiredis.ProtocolError("more came than the reply that was asked for")
+                raise hiredis.ProtocolError("the node sent unexpected data after its reply")
         except _FAULTS as error:
             replies.append(_failure_of(error, timeout_ms))
         return replies
@@ -133,7 +133,7 @@ class Connection:
                 deadline_ms = now_ms() + timeout_ms
             if self._reader.has_data():
                 replies.clear()
-                raise hiredis.ProtocolError("more came than the replies that were asked for")
+                raise hiredis.ProtocolError("the node sent unexpected data after its replies")
             self.reusable = True
         except _FAULTS as error:
             replies += [_failure_of(error, timeout_ms)] * (count - len(replies))

@@ -42,7 +42,7 @@ _SWEEP_MISSED_MS: Final = 1_000
 LONG_ITERATION_MS: Final = 30
 """If a sweep or a write is delayed by more than this, the event loop was busy, and the node is not to blame."""
 CLOSED: Final = "the client was closed"
-FULL: Final = f"{CALLS_WAITING_MAX} other calls of this client are waiting already"
+FULL: Final = f"{CALLS_WAITING_MAX} other calls of this client are already waiting"
 
 
 def now_ms() -> float:
@@ -116,7 +116,7 @@ class CallQueue:
                 self._look_at_ms = min(self._look_at_ms, gives_up_ms)
             else:
                 waited_ms = now_ms - waiting.since_ms
-                waiting.admission.set_result(f"for {waited_ms:.0f} ms the client had no room for another call")
+                waiting.admission.set_result(f"the client had too many calls in flight for {waited_ms:.0f} ms")
         self.calls = left
 
     def close(self) -> None:
@@ -412,7 +412,7 @@ class Connection:
                     self.abort(FailureKind.MALFORMED, f"a reply of more than {REPLY_BYTES_MAX} bytes")
         except (hiredis.ProtocolError, MemoryError, IndexError) as error:
             self._count_answered(answered)
-            self.abort(FailureKind.MALFORMED, f"the node does not speak RESP as it should: {error}")
+            self.abort(FailureKind.MALFORMED, f"the node sent an invalid RESP reply: {error}")
         except BaseException:
             self._interrupted()
             raise

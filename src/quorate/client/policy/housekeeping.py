@@ -99,7 +99,7 @@ def _no_ring(failures: list[tuple[str, AttemptFailure]]) -> QuorateError:
     if latest.keys() == {FailureKind.DENIED}:
         return CallerError(latest[FailureKind.DENIED].message)
     if overload := latest.get(FailureKind.OVERLOADED):
-        return Overloaded(f"{overload.message}; ask again in {overload.retry_after_ms} ms", overload.retry_after_ms)
+        return Overloaded(f"{overload.message}; retry in {overload.retry_after_ms} ms", overload.retry_after_ms)
     may_pass = FailureKind.DENIED not in latest and latest.keys() - {FailureKind.REFUSED, FailureKind.MALFORMED}
     reasons = "; ".join(f"{address}: {_in_words(failure)}" for address, failure in failures)
     return (Unavailable if may_pass else CallerError)(f"cannot connect to the cluster: {reasons}")

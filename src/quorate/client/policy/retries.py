@@ -198,18 +198,20 @@ class Operation(Generic[NodeT]):
         """The error for the whole operation, which may differ from that of its last attempt."""
         verb, failure = self._command.verb, self._failure
         reasons = list(self._reasons.values())
-        trail = "; ".join(reasons[:_REASONS_SHOWN]) or "no node is known by an address that a client could use"
+        trail = (
+            "; ".join(reasons[:_REASONS_SHOWN]) or "no node has an address that clients can use. Check client_advertise"
+        )
         if len(reasons) > _REASONS_SHOWN:
             trail += f"; and {len(reasons) - _REASONS_SHOWN} more"
         if self._command.may_be_done:
             once = self._command.safety is Safety.ONCE
-            advice = "look before you repeat it" if once else "retry() of this error repeats it safely"
+            advice = "read the key before you repeat it" if once else "retry() of this error repeats it safely"
             return OutcomeUnknown(f"{verb} may or may not have been done; {advice}. {trail}")
         if failure is not None and failure.kind in _PERMANENT:
             return _PERMANENT[failure.kind](failure.message)
         if failure is not None and failure.kind is FailureKind.DENIED and self._router.denied_everywhere():
             return CallerError(failure.message)
         if failure is not None and failure.kind is FailureKind.OVERLOADED:
-            message = f"{verb} was not done: {trail}; ask again in {failure.retry_after_ms} ms"
+            message = f"{verb} was not done: {trail}; retry in {failure.retry_after_ms} ms"
             return Overloaded(message, failure.retry_after_ms)
         return Unavailable(f"{verb} was not done within {self._timeout_ms:.0f} ms: {trail}")

@@ -222,7 +222,7 @@ def page_of_reply(reply: list[Any]) -> tuple[list[str], str]:
         cursor, keys, *_ = reply
         return [key_text(key) for key in keys], "" if cursor is None else cursor.decode("ascii")
     except (TypeError, ValueError, AttributeError):
-        raise PeerError("the node's reply to KV.KEYS has not the shape [cursor, [key …]]") from None
+        raise PeerError("the node's reply to KV.KEYS does not have the form [cursor, [key …]]") from None
 
 
 def entry_of(key: bytes, reply: list[Any], codec: Codec | None) -> tuple[str, Got]:
@@ -237,7 +237,7 @@ def range_of_reply(reply: list[Any], codec: Codec | None) -> tuple[list[tuple[st
         found = [entry_of(split_name(name)[1], got, codec) for name, got, *_ in entries]
         return found, cursor.decode("ascii")
     except (TypeError, ValueError, AttributeError):
-        raise PeerError("the node's reply to KV.RANGE has not the shape [cursor, [[name, value] …]]") from None
+        raise PeerError("the node's reply to KV.RANGE does not have the form [cursor, [[name, value] …]]") from None
 
 
 def where_command(bucket: bytes, key: object) -> Command:
@@ -291,7 +291,7 @@ def ring_of_reply(reply: bytes) -> tuple[Ring, int, Placement]:
     if not 1 <= partitions <= SLOTS or partitions & (partitions - 1):
         raise PeerError(f"a ring has a power of two of partitions; this one has {partitions}")
     if not {member.number for member in ring.members}.issuperset(ring.owners):
-        raise PeerError("the ring names an owner that is no member")
+        raise PeerError("the ring has an owner that is not a member")
     for region, owners in owners_by_region(ring).items() if ring.further else ():
         there = {member.number for member in ring.members if member.region == region}
         if len(owners) != partitions or not there.issuperset(owners):
@@ -351,7 +351,7 @@ def _token(context: object) -> bytes:
     token = context.encode("ascii", "replace") if isinstance(context, str) else context
     if not isinstance(token, bytes):
         raise CallerError(
-            f"a context is what a put returned, or the .context of what a get did; got a {type(context).__name__}"
+            f"a context must come from a put, or from the .context of a get; got a {type(context).__name__}"
         )
     if len(token) > CONTEXT_TOKEN_BYTES_MAX:
         raise CallerError(f"a context has at most {CONTEXT_TOKEN_BYTES_MAX} bytes; this one has {len(token)}")

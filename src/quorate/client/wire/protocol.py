@@ -259,7 +259,7 @@ def failure_of(command: Command, reply: Reply) -> AttemptFailure:
 def failure_of_error(text: str) -> AttemptFailure:
     """Classify an error reply by its first word."""
     if text == FULL:
-        return AttemptFailure(FailureKind.NOT_SENT, "the node takes no more connections")
+        return AttemptFailure(FailureKind.NOT_SENT, "the node has reached its connection limit")
     prefix, _, message = text.partition(" ")
     kind = _PREFIXES.get(prefix)
     if kind is None:

@@ -141,7 +141,7 @@ class RingChain:
         state = self._ledger.now
         fault = succession_fault(state.ring, value)
         if fault:
-            raise CallerError(f"this ring cannot be proposed: {fault}; plan the change anew on the present ring")
+            raise CallerError(f"cannot propose this ring: {fault}. Plan the change again")
         if not self._acceptor.may_vote:
             raise Unavailable("this node is still recovering, and cannot vote. Retry, or use --node with another node")
         ballot = Ballot(max(state.promised.round, above.round) + 1, self.number)
@@ -162,9 +162,9 @@ class RingChain:
         ring = self.ring
         fault = value_fault(value)
         if value.cluster_id != ring.cluster_id:
-            fault = f"it is of the cluster {value.cluster_id}, and this one is {ring.cluster_id}"
+            fault = f"it belongs to cluster {value.cluster_id}, not to {ring.cluster_id}"
         if value.forced != ring.forced + 1 or value.version <= ring.version:
-            fault = f"it is at {value.position} (forced, version), and must be one and more above {ring.position}"
+            fault = f"its position (forced, version) is {value.position}, which is not far enough above {ring.position}"
         if fault:
             raise CallerError(f"this ring cannot be forced: {fault}")
         self._ledger.change(voting_rights.forced(self._ledger.now, value))
@@ -198,9 +198,9 @@ class RingChain:
         known = self.ring
         fault = value_fault(ring)
         if ring.cluster_id != known.cluster_id:
-            fault = f"it is of the cluster {ring.cluster_id}, and this one is {known.cluster_id}"
+            fault = f"it belongs to cluster {ring.cluster_id}, not to {known.cluster_id}"
         if fault:
-            raise PeerError(f"the ring that was told of is refused: {fault}")
+            raise PeerError(f"refused a received ring: {fault}")
         if ring.position == known.position:
             return Verdict.KNOWN if ring == known else Verdict.FORKED
         if ring.position < known.position:
@@ -213,5 +213,5 @@ class RingChain:
         if ring is None:
             return
         if ring.id != message.base:
-            raise PeerError(f"member {sender} sent another ring than the one that it proposes upon")
+            raise PeerError(f"member {sender} sent a ring that is not the base of its proposal")
         self._adopt(ring)

@@ -40,10 +40,12 @@ from quorate.values.transactions.protocol import (
 
 _CHECK_INTERVAL_MS: Final = 250
 _PROGRAM_WAITS_MS: Final = 20
-_BUSY: Final = Failure("overloaded", "too many requests wait for a transaction on this key", [], 100)
+_BUSY: Final = Failure("overloaded", "too many requests are waiting for a transaction on this key", [], 100)
 _HELD: Final = Failure("overloaded", Code.KEY_HELD.value, [], 50)
 _FIRM_WAITS_MS: Final = 100
-_BACKING_UP: Final = Failure("overloaded", "transactions on several keys wait for a backup to begin", [], 100)
+_BACKING_UP: Final = Failure(
+    "overloaded", "transactions on several keys are paused until a backup has started; try again", [], 100
+)
 
 
 class _Lock(NamedTuple):

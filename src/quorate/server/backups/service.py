@@ -185,7 +185,7 @@ class BackupService:
 
     def record(self, backup_id: str, reply: Callable[[Admin | Failure], None]) -> None:
         if not is_id(backup_id):
-            reply(Failure("caller", "a backup's id is the time when it was begun, such as 20261223T161500Z"))
+            reply(Failure("caller", "invalid backup id. An id is the backup's start time, such as 20261223T161500Z"))
             return
         # A time in the future, from a wrong clock, would silence the alert for overdue backups.
         began_s = min(calendar.timegm(time.strptime(backup_id, ID_FORMAT)), int(time.time()))

@@ -168,7 +168,7 @@ def refuse_used(directory: DataDirectory, used: bool) -> None:
     kept = read_cluster_file(directory.cluster_path)
     if used if kept is None else not kept.new:
         raise StartupError(
-            f"{directory.path} belongs to a cluster already: remove --new-cluster to resume it. The flag is for the "
+            f"{directory.path} already belongs to a cluster: remove --new-cluster to resume it. The flag is for the "
             "first start only; later it would make an empty cluster if the volume were not mounted"
         )
 
@@ -230,8 +230,8 @@ def _found(
     known_as = {member.name for member in given.ring.members} if given is not None else set()
     if directory.candidate() is not None and configuration.name not in known_as:
         raise StartupError(
-            f"the node in {directory.path} waits to be joined to a cluster and is no member yet; start it with "
-            "--join HOST:PORT again, or give another --data directory"
+            f"the node in {directory.path} is still waiting to join a cluster; start it with --join HOST:PORT again, "
+            "or use another --data directory"
         )
     made = False
     if given is None:
@@ -247,8 +247,8 @@ def _found(
         if not configuration.name and len(cluster.ring.members) > 1:
             known = ", ".join(member.name for member in cluster.ring.members)
             raise StartupError(
-                f"{directory.path} has a cluster file and no identity.json: restore that from a copy, or say --name, "
-                f"one of: {known}"
+                f"{directory.path} has a cluster file and no identity.json: restore that from a copy, or add --name "
+                f"with one of: {known}"
             )
     else:
         # Drop the file's last addresses, because they belong to the node that wrote it.
@@ -258,7 +258,7 @@ def _found(
             raise StartupError(f"a new node of a cluster file needs --name, one of: {known}")
     if configuration.engine and configuration.engine != cluster.engine:
         raise StartupError(
-            f"this cluster was made with engine {cluster.engine}; leave --engine out, or say --engine {cluster.engine}"
+            f"this cluster was made with engine {cluster.engine}; leave --engine out, or use --engine {cluster.engine}"
         )
     member = cluster.member_named(name)
     identity = Identity(cluster.cluster_id, member.id, member.name, member.number, cluster.engine)
@@ -338,8 +338,7 @@ def _reached(configuration: NodeConfiguration, member: Member, remembered: OwnAd
 
 def _address_warnings(member: Member, own: Member) -> list[str]:
     return [
-        f"this node is reached by {what}s at {now}, and no more at {before}: it tells the cluster, if that does not "
-        "know it yet"
+        f"this node's address for {what}s has changed from {before} to {now}; informing the cluster"
         for what, now, before in (
             ("client", own.client_address, member.client_address),
             ("peer", own.peer_address, member.peer_address),

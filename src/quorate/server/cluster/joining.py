@@ -287,15 +287,15 @@ class Waiting:
             if error.code == RefusalCode.WRONG_SECRET:
                 self._other_secret.add(address)
             if self._trusts_one_address or error.proven:
-                self._fail(f"{address} does not let this node in: {error}")
+                self._fail(f"{address} refused this node: {error}")
             else:
-                self._say_once(address, f"does not let this node in: {error}")
+                self._say_once(address, f"refused this node: {error}")
         except (OSError, PeerError, CallerError) as error:
             self._silent.add(address)
             if isinstance(error, PeerError) and self._trusts_one_address:
-                self._fail(f"{address} is no peer port of a member: {error}")
+                self._fail(f"{address} is not a member's peer port: {error}")
             if self._founders is None or isinstance(error, PeerError):
-                self._say_once(address, f"cannot be asked: {str(error) or type(error).__name__}; trying on")
+                self._say_once(address, f"cannot be reached: {str(error) or type(error).__name__}; retrying")
         else:
             self._other_secret.discard(address)
             if isinstance(answer.reply, Candidacy):
@@ -322,7 +322,7 @@ class Waiting:
         try:
             self._learn(reply.ring)
         except PeerError as error:
-            self._say_once(name, f"tells of no usable ring: {error}")
+            self._say_once(name, f"sent an unusable ring: {error}")
             return
         if of_value(reply.ring).users and not self._application.settings.password:
             self._fail(
@@ -343,7 +343,7 @@ class Waiting:
         """Record the result of a request to `address`: the `candidate` that answered, or None."""
         if self._founders is None:
             if candidate is not None:
-                self._say_once(address, "is no member of a cluster yet; trying on")
+                self._say_once(address, "is not a member of a cluster yet; retrying")
             return
         if candidate is None:
             self._founders.on_silence(address)
@@ -384,7 +384,7 @@ class Waiting:
         """Adopt `value` if it is a newer ring. Raises `PeerError` if it is invalid, or belongs to another cluster."""
         fault = value_fault(value)
         if fault or value.cluster_id != self._cluster_id:
-            raise PeerError(fault or f"it is of the cluster {value.cluster_id}")
+            raise PeerError(fault or f"it belongs to cluster {value.cluster_id}")
         if self._newest is not None and value.position <= self._newest.position:
             return
         self._members = of_value(value).ring.members

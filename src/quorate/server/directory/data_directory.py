@@ -178,8 +178,8 @@ class DataDirectory:
         identity = read_as(self.identity_path, Identity, "the node's identity", remedy)
         if identity is None and self.store_path.exists() and any(self.store_path.iterdir()):
             raise StartupError(
-                f"{self.path} holds a store but no identity.json, so it cannot be told whose data it is; "
-                f"restore {self.identity_path} from a copy, or give an empty --data directory"
+                f"{self.path} holds a store but no identity.json, so the node that owns it is unknown; restore "
+                f"{self.identity_path} from a copy, or give an empty --data directory"
             )
         return identity
 
@@ -279,7 +279,7 @@ class HostFile(msgspec.Struct, frozen=True):
 
 def read_host_file(path: Path) -> HostFile | None:
     """Read workers.json in `path`, or return None if there is none. Raises `StartupError` if it is damaged."""
-    remedy = "each worker can be started by itself: quorate start --data DIR/NAME"
+    remedy = "start each worker separately: quorate start --data DIR/NAME"
     return read_as(path / WORKERS_FILE, HostFile, "the number of workers", remedy)
 
 

@@ -56,7 +56,9 @@ class Supervision:
 
     def act(self, node: str, action: LocalAction, reply: Reply) -> None:
         if node == self.name and action in ("pause", "kill"):
-            reply(LocalRefusal("refused", f"{node} could not answer any more; ask another node to {action} it"))
+            reply(
+                LocalRefusal("refused", f"{node} would be unable to answer afterwards; use another node to {action} it")
+            )
             return
         self._ask(reply, node=node, action=action)
 
@@ -80,7 +82,7 @@ class Supervision:
 
     def _ask(self, reply: Reply, **fields: Any) -> None:
         if len(self._waiting) >= QUESTIONS_MAX:
-            reply(LocalRefusal("unavailable", "too many such questions wait for an answer; ask again"))
+            reply(LocalRefusal("unavailable", "too many such requests are waiting; try again"))
             return
         self._asked += 1
         number = self._asked
@@ -89,4 +91,4 @@ class Supervision:
 
     def _give_up(self, number: int) -> None:
         reply, _ = self._waiting.pop(number)
-        reply(LocalRefusal("unavailable", "`quorate up` did not answer in time; see what it prints"))
+        reply(LocalRefusal("unavailable", "`quorate up` did not answer in time; see its output"))

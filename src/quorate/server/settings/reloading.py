@@ -101,7 +101,7 @@ class Reloading:
         unknown = [name for name in changes if name not in known]
         if unknown:
             exists = unknown[0] in NodeConfiguration.__struct_fields__
-            why = "cannot be changed while the node runs" if exists else "is not a setting of Quorate"
+            why = "cannot be changed while the node runs" if exists else "is not a Quorate setting"
             raise CallerError(f"'{unknown[0][:64]}' {why}. CONFIG SET takes notify-keyspace-events, {', '.join(known)}")
         values = {
             name: list(filter(None, text.split(","))) if name == "http_hosts" else text

@@ -110,8 +110,8 @@ def test_a_failed_flush_reports_how_much_was_done(caplog: pytest.LogCaptureFixtu
         session.store.release()
     session.scheduler.run()
     [error] = session.replies()
-    assert str(error).startswith("UNKNOWN 3 of 4 keys are done")
-    assert "3 of 4 keys are done" in caplog.text
+    assert str(error).startswith("UNKNOWN only 3 of 4 keys are known to be done")
+    assert "only 3 of 4 keys are known to be done" in caplog.text
 
 
 def test_later_commands_of_the_connection_wait_for_a_flush() -> None:

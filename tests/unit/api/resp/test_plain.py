@@ -244,7 +244,7 @@ def test_a_write_of_several_keys_that_fails_in_part_is_unknown() -> None:
     assert session.error("MSET", "a", 1).startswith("UNAVAILABLE")
     session.store._answer = _fail_second()  # type: ignore[method-assign]
     error = session.error("MSET", "a", 1, "b", 2)
-    assert error == "UNKNOWN 1 of 2 keys are done, the others are not, or may be: no quorum (no answer from n2)"
+    assert error == "UNKNOWN only 1 of 2 keys are known to be done: no quorum (no answer from n2)"
 
 
 def _fail_second() -> Any:

@@ -225,7 +225,7 @@ def test_large_data_ends_the_script_and_not_the_node(body: str, sizes: list[int]
         ("getmetatable('').__index.rep = 1", "attempt to index"),
         ("return string.rep('', 2e9):match('x')", ""),
         ("table.insert({}, -2e9, 1)", "position out of bounds"),
-        pytest.param("return " + "ARGV or " * 50_000 + "1", "a script has at most", id="long chain"),
+        pytest.param("return " + "ARGV or " * 50_000 + "1", "a script can contain at most", id="long chain"),
         ("_G.x = 1", "Attempt to modify a readonly table"),
         ("rawset(_G, 'x', 1)", "Attempt to modify a readonly table"),
         ("\x1bLua", "a script is text, not compiled Lua"),

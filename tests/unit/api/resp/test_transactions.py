@@ -140,7 +140,7 @@ def test_a_batch_counts_in_the_memory_of_all_clients_and_can_be_evicted() -> Non
     assert 600 << 10 < memory.held_bytes < 601 << 10
     assert session.raw("SET", "l", b"v" * (600 << 10)) == b"+QUEUED\r\n"
     assert memory.held_bytes == 0
-    assert session.error("EXEC").startswith("EXECABORT Transaction discarded because requests of other clients")
+    assert session.error("EXEC").startswith("EXECABORT Transaction discarded because other clients are using")
     assert session.call("GET", "k") is None
 
 

@@ -107,7 +107,7 @@ def test_a_host_is_resumed_with_the_workers_that_it_has(tmp_path: Path, made: li
     with pytest.raises(StartupError, match="belongs to the workers of n4, not to those of n5"):
         host_in(tmp_path, made, name="n5")
     mark_served(tmp_path / "cluster.json")
-    with pytest.raises(StartupError, match="belongs to a cluster already: remove --new-cluster"):
+    with pytest.raises(StartupError, match="already belongs to a cluster: remove --new-cluster"):
         host_in(tmp_path, made, new_cluster=True)
 
 
@@ -179,7 +179,7 @@ def test_an_unknown_worker_does_not_create_its_own_cluster(tmp_path: Path, made:
     waiting = DataDirectory.open(tmp_path / "n4.1")
     waiting.stand(Candidate("a" * 32, "n4.1"))
     waiting.close()
-    with pytest.raises(StartupError, match=r"n4\.2 is no member yet, and its siblings are: say --join"):
+    with pytest.raises(StartupError, match=r"n4\.2 is not a member yet, but .* Add --join"):
         host_in(tmp_path, made).specs()
 
 
@@ -208,7 +208,7 @@ def test_directories_of_other_hosts_or_nodes_are_refused(tmp_path: Path, made: l
         ({"cluster": "cluster.json", "workers": 2}, "Add --name"),
         ({"name": "a/b", "workers": 2}, "cannot be a host's name"),
         ({"name": "n" * 63, "workers": 2}, "cannot be a host's name"),
-        ({"workers": WORKERS_MAX + 1}, "a host has from 1 to 64 workers; got 65"),
+        ({"workers": WORKERS_MAX + 1}, "workers must be from 1 to 64; got 65"),
     ],
 )  # fmt: skip
 def test_invalid_options_are_refused_before_anything_is_created(

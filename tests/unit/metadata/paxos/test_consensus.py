@@ -282,7 +282,7 @@ def test_a_restart_does_not_use_a_ballot_again() -> None:
 
 
 def test_a_member_that_may_not_propose_gets_advice() -> None:
-    with pytest.raises(CallerError, match="plan the change anew"):
+    with pytest.raises(CallerError, match="Plan the change again"):
         chain(1, ring(2)).begin(ring(2))
     for node in (chain(1, ring(1), Memory.LOST), chain(4, ring(1)), chain(1, ring(1), Memory.ABSTAINING)):
         with pytest.raises(Unavailable, match="another node"):

@@ -39,7 +39,7 @@ def test_a_logged_ring_contains_no_secrets() -> None:
 
 
 def test_a_ring_has_two_secrets_at_most() -> None:
-    with pytest.raises(PeerError, match="cannot be read"):
+    with pytest.raises(PeerError, match="cannot read"):
         of_value(ring_with(OLD, NEW, OLD))
 
 

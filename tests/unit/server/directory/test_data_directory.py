@@ -96,12 +96,12 @@ def test_a_new_cluster_is_made_once(tmp_path: Path) -> None:
     missing."""
     born(tmp_path / "n1", new_cluster=True)
     mark_served(tmp_path / "n1" / "cluster.json")
-    assert "belongs to a cluster already: remove --new-cluster" in settle_error(tmp_path / "n1", new_cluster=True)
+    assert "already belongs to a cluster: remove --new-cluster" in settle_error(tmp_path / "n1", new_cluster=True)
     (tmp_path / "n.toml").write_text("new_cluster = true")
     with pytest.raises(StartupError, match="remove it, and use --new-cluster for the first start only"):
         load_configuration(tmp_path / "n.toml", {})
     for other in ({"join": "127.0.0.1:7601"}, {"cluster": "cluster.json"}):
-        with pytest.raises(StartupError, match="--new-cluster makes a cluster, --join and --cluster name one"):
+        with pytest.raises(StartupError, match="--new-cluster creates a cluster, but --join and --cluster refer to"):
             load_configuration(None, {"new_cluster": True, **other})
 
 
@@ -255,7 +255,7 @@ def test_a_waiting_node_does_not_become_a_cluster_of_its_own(tmp_path: Path) -> 
     directory = DataDirectory.open(tmp_path)
     directory.stand(Candidate("ca" * 16, "n4"))
     directory.close()
-    assert "waits to be joined to a cluster and is no member yet; start it with --join" in settle_error(tmp_path)
+    assert "is still waiting to join a cluster; start it with --join" in settle_error(tmp_path)
     assert not (tmp_path / "identity.json").exists()
 
 
@@ -302,7 +302,7 @@ def test_a_node_keeps_its_last_configured_addresses(tmp_path: Path) -> None:
     assert own(name="n2") == ("127.0.0.1:7602", "127.0.0.1:7602", [])
     told, listen, warnings = own(peer_listen="127.0.0.1:9602")
     assert (told, listen) == ("127.0.0.1:9602", "127.0.0.1:9602")
-    assert "reached by peers at 127.0.0.1:9602, and no more at 127.0.0.1:7602: it tells the cluster" in warnings[0]
+    assert "address for peers has changed from 127.0.0.1:7602 to 127.0.0.1:9602" in warnings[0]
     assert own()[:2] == ("127.0.0.1:9602", "127.0.0.1:9602"), "remembered"
     safe = {"password": "p", "secret": "a long and random secret"}
     assert own(peer_listen="0.0.0.0:1", **safe)[:2] == ("127.0.0.1:9602", "0.0.0.0:1"), "a wildcard says nothing"

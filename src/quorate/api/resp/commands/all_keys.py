@@ -98,7 +98,7 @@ async def randomkey(call: Call, arguments: list[bytes]) -> bytes:
 async def flush(call: Call, arguments: list[bytes]) -> bytes:
     """FLUSHDB or FLUSHALL [ASYNC | SYNC]. Both options reply when all keys are deleted."""
     if len(arguments) == 2 and arguments[1].upper() not in (b"ASYNC", b"SYNC"):
-        raise CallerError("syntax error: there are ASYNC and SYNC, which do the same")
+        raise CallerError("syntax error; expected ASYNC or SYNC")
     connection, user = call.connection, call.account.name
     pattern = KeyPattern(b"*", None) if arguments[0].upper() == b"FLUSHALL" else _pattern(call)
     deleted = await call.outcome(Flush(call, connection.server.store, pattern).run())

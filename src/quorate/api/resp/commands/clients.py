@@ -108,13 +108,17 @@ def _reply(connection: RespConnection, action: bytes, rest: list[bytes]) -> byte
             pass
         case _:
             shown = replies.shown(action)
-            raise CallerError(f"'CLIENT {shown}' with {len(rest)} arguments is not supported; there are: {_KNOWN}")
+            raise CallerError(
+                f"'CLIENT {shown}' with {len(rest)} arguments is not supported. Supported subcommands: {_KNOWN}"
+            )
     return replies.OK
 
 
 def checked_name(name: bytes) -> bytes:
     if len(name) > CLIENT_NAME_BYTES_MAX or not all(0x20 < byte < 0x7F for byte in name):
-        raise CallerError(f"a client's name has at most {CLIENT_NAME_BYTES_MAX} printable characters and no spaces")
+        raise CallerError(
+            f"a client name must have at most {CLIENT_NAME_BYTES_MAX} printable characters, and no spaces"
+        )
     return name
 
 
@@ -265,7 +269,9 @@ def _checked_prefixes(tracker: Tracker | None, options: set[bytes], added: list[
         raise CallerError(f"You can't switch OPTIN/OPTOUT mode {_AGAIN}")
     prefixes = sorted({*added, *([] if tracker is None else tracker.prefixes)})
     if len(prefixes) > limits.TRACKED_PREFIXES_MAX or any(len(one) > limits.KEY_BYTES_MAX for one in added):
-        raise CallerError(f"a client has at most {limits.TRACKED_PREFIXES_MAX} prefixes, each no longer than a key")
+        raise CallerError(
+            f"a client can track at most {limits.TRACKED_PREFIXES_MAX} prefixes, each no longer than a key"
+        )
     for shorter, longer in pairwise(prefixes):
         if longer.startswith(shorter):
             raise CallerError(f"Prefix '{replies.shown(longer)}' overlaps with '{replies.shown(shorter)}'")

@@ -369,7 +369,7 @@ def _no_command(arguments: list[bytes], resp3: bool) -> bytes:
 
 
 def _no_attributes(found: object, name: object, is_setting: bool) -> str:
-    raise AttributeError("scripts cannot look into objects of Python")
+    raise AttributeError("scripts cannot access Python objects")
 
 
 def digest_of(text: bytes) -> bytes:

@@ -39,7 +39,9 @@ def checked_text(body: bytes) -> bytes:
         raise CallerError("a script is text, not compiled Lua")
     branches = chain.from_iterable(word.finditer(body) for word in _BRANCHES)
     if len(body) > _BRANCHES_MAX and next(islice(branches, _BRANCHES_MAX, None), None):
-        raise CallerError(f"a script has at most {_BRANCHES_MAX} of the words and, or, elseif and break")
+        raise CallerError(
+            f"a script can contain at most {_BRANCHES_MAX} occurrences of and, or, elseif and break; split it"
+        )
     if body.startswith(b"#!"):  # Keep the line break, so that errors have the right line numbers.
         return b"\n" + body.partition(b"\n")[2]
     return body

@@ -40,8 +40,8 @@ from quorate.replica.late_write_rules import REPLY_DELAY_MS, could_acknowledge
 
 CHANGED: Final = "the bucket has been deleted or replaced in the meantime"
 COULD_WRITE: Final = (
-    "nothing was changed: the members that are out of reach could still acknowledge writes, which this change would "
-    "lose. Start them, or repeat the command with --force if they are stopped"
+    "nothing was changed: unreachable members could still acknowledge writes, which this change would lose. Start "
+    "them, or repeat the command with --force if they are stopped"
 )
 ASK_TIMEOUT_MS: Final = 1_500
 ADOPTED_WITHIN_MS: Final = 3_000
@@ -135,7 +135,9 @@ class BucketEpochChanges(Component):
         reached = {view.region, *(view.region_of.get(member) for member in all_replicas if self._peers.usable(member))}
         if away := [member for member in all_replicas if view.region_of.get(member) not in reached]:
             region = shown_region(view.region_of[away[0]])
-            return self._peers.failure("unavailable", f"a load needs every region, and {region} is not in reach", away)
+            return self._peers.failure(
+                "unavailable", f"a load needs every region, and {region} cannot be reached", away
+            )
         return None
 
     async def _region_behind(self) -> Failure | None:

@@ -156,7 +156,7 @@ class BucketCensus(Component):
         found = await answers_with_own(self._peers, others, question, TIMEOUT_MS, self._answer)
         replies = {member: one for member, one in found.items() if one.status == Status.OK}
         if missing := [member for member in (own, *others) if member not in replies]:
-            return self._peers.failure("unavailable", "the keys could not be counted in time", missing)
+            return self._peers.failure("unavailable", "counting the keys timed out; try again", missing)
         upto = min([_position(one.upto) for one in replies.values() if one.upto], default=b"")
         sums: dict[bytes, BucketSize] = {}
         for one in replies.values():

@@ -210,7 +210,7 @@ class Inspection(Component):
         if not hollow:
             return self._risks
         text = f"the copies on {', '.join(hollow)} are still being made"
-        remedy = "Wait until they are filled; `quorate status` shows how far they are."
+        remedy = "Wait until they are filled; `quorate status` shows the progress."
         return [*self._risks, Risk(None, text, remedy)]
 
     def _awaited(self, members: list[dict[str, Any]]) -> dict[str, Any] | None:

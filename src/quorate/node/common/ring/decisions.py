@@ -218,7 +218,7 @@ class RingDecisions(Component):
     def _give_up(self, request: _Request, base: RingValue, failure: Failure) -> None:
         """End the current change with `failure`, or as unknown if an earlier proposal of it may still be decided."""
         if request.sent and fate_of(request.proposed, base, of_value(base)) is not Fate.PASSED_OVER:
-            text = f"the change was proposed, and may have been decided before this came in its way: {failure.message}"
+            text = f"the change was proposed, and may have been decided before this error: {failure.message}"
             failure = Failure("unknown", text)
         self._finish(failure)
 
@@ -229,10 +229,10 @@ class RingDecisions(Component):
             self._finish(self._disk_failure(request.sent))
 
     def _disk_failure(self, sent: bool) -> Failure:
-        cause = f"this node could not write down the ring: {self._read_only_mode.reason}"
+        cause = f"this node could not store the ring: {self._read_only_mode.reason}"
         if sent:
             return Failure("unknown", f"{cause}; the others may have decided it: ask another node")
-        return Failure("unavailable", f"{cause}; give the command to another node")
+        return Failure("unavailable", f"{cause}; use --node with another node")
 
     def _begun(self, attempt: int, proposer: Proposer) -> None:
         if attempt == self._attempt and self._current is not None:
@@ -313,7 +313,9 @@ class RingDecisions(Component):
     def _undecided(self, request: _Request) -> Failure:
         """Return the failure for a change that has used up its attempts."""
         if request.decided:
-            return Failure("unknown", "the change was decided, and this node's disk does not take it: ask another node")
+            return Failure(
+                "unknown", "the change was decided, but this node could not store it: check with another node"
+            )
         if not request.sent:
             return Failure("unavailable", "no majority of the members answered in time: nothing was changed")
         text = "no majority of the members answered in time: the change may or may not be decided yet"

@@ -59,9 +59,9 @@ def blocked_by(node: NodeContext, leavers_away: Collection[int], newcomers_are_l
     needed = held_up_by(view.joint, down, view.quorums)
     newcomers = [number for number in needed if number in transition.joining]
     if newcomers and newcomers_are_late:
-        text = "must receive its data first. Start it, or take the plan back with `quorate abort`"
+        text = "must receive its data first. Start it, or run `quorate abort`"
         if view.joint.connecting:
-            text = "has to connect first. Start it; if it does not connect within a minute, the plan is taken back"
+            text = "has to connect first. Start it; if it does not connect within a minute, the plan is aborted"
         found.append(f"{_list(peers, newcomers)}: not answering, and {text}")
     holders = [number for number in needed if number not in newcomers]
     if holders:

@@ -75,7 +75,7 @@ class Lookup(Component):
                 # Members that catch up cannot join a page that has begun, so waiting for them is useless.
                 return replace(failure, retry_after_ms=0) if request.members else failure
             await pause(self._ports, RING_DELAY_MS)
-        return Failure("unavailable", "the ring kept changing during the query")
+        return Failure("unavailable", "the ring kept changing during the query; try again")
 
     def _partitions(self, request: EntriesRequest) -> range:
         count = self._view.ring.partitions

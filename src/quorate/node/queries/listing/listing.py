@@ -201,7 +201,7 @@ class Listing:
             self._last_partition = slot * partitions // SLOTS
             if request.cursor and self._partition != self._last_partition:
                 raise CallerError(
-                    "the cursor is that of another listing; pass the same arguments as for the page before"
+                    "the cursor belongs to another listing; pass the same arguments as for the previous page"
                 )
             self._partition = self._last_partition
         else:
@@ -209,9 +209,11 @@ class Listing:
         for bound in (request.start, request.stop):
             if request.prefix and bound.startswith(request.prefix):
                 begins = request.prefix[:32].decode("utf-8", "replace")
-                raise CallerError(f"a range begins and ends with what follows '{begins}' in the keys: leave that out")
+                raise CallerError(
+                    f"the bounds of a range apply to the text after '{begins}': leave that prefix out of them"
+                )
             if len(request.prefix + bound) > KEY_BYTES_MAX:
-                raise CallerError(f"a key has at most {KEY_BYTES_MAX} bytes, so no range begins or ends with more")
+                raise CallerError(f"a range's bound must have at most {KEY_BYTES_MAX} bytes")
 
     def _enter_segment(self, partitions: int) -> None:
         """Limit the walk to the partitions of `request.segment`, one part of a parallel scan. Raises `CallerError`."""

@@ -90,7 +90,7 @@ class Repair(Component):
                     await self._compare(member)
                 self._state = "done"
         except Exception:
-            self._state, self._reason = "failed", "an error has ended it; see the node's log"
+            self._state, self._reason = "failed", "it failed with an error; see the node's log"
             raise
         finally:
             self._ended_ms = self._ports.clock.monotonic_ms()

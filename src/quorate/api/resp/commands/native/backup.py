@@ -120,7 +120,7 @@ def _path(folder: bytes) -> str:
 def _id(name: bytes) -> str:
     """Check a backup id's length. Its format is checked where files are named after it."""
     if len(name) != ID_BYTES_MAX or not name.isalnum():
-        raise CallerError("a backup's id is the time when it was begun, such as 20261223T161500Z")
+        raise CallerError("invalid backup id. An id is the backup's start time, such as 20261223T161500Z")
     return name.decode()
 
 
