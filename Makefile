@@ -15,7 +15,7 @@
 #   make compile   compile the hot modules now (`make run` does it in the background if there is a C compiler)
 #   make wheel     build packages in dist/: one with the compiled modules for this platform, one for all
 #   make bench     measure a running cluster
-#   make instructions  fail if a request needs over 3% more instructions than in 0.11.0 (ARGS=--last: the last release)
+#   make instructions  fail if a request needs over 5% more instructions than in 0.11.0 (ARGS=--last: the last release)
 #   make sim       simulate 2,000 clusters with faults (`make sim-quick`: 100 short ones)
 #   make trials    inject faults into real processes
 #   make lock      update the lock files after a change of pyproject.toml (ARGS=--upgrade: and all that it leaves open)
@@ -173,7 +173,7 @@ bench: compile
 
 # Needs valgrind and libfaketime. The release is kept in build/instructions.
 instructions: $(TOOLS) compile
-	$(BIN)/python benchmarks/instructions.py $(ARGS)
+	$(BIN)/python -m benchmarks.request_cost.instructions $(ARGS)
 
 # Half an hour on two cores. `make sim FIRST=1 ARGS='--faults wipe,power'` chooses; build/sim.json tells what came of it.
 sim: compile

@@ -2,7 +2,7 @@
 
 Each test breaks something while users go on, mends it, and then asks three things: was any user refused or lied to, is
 every acknowledged write there, and are all replicas of it the same without anybody having read it. How fast all of it
-is belongs to `benchmarks/availability.py`, and to the simulated cluster of
+is belongs to `benchmarks/availability/failures.py`, and to the simulated cluster of
 `tests/guarantees/test_availability.py`. Here requests are patient, and a fault lasts until enough
 of them have succeeded.
 """

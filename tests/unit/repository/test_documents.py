@@ -46,7 +46,7 @@ def test_every_page_is_within_two_clicks_of_the_readme() -> None:
 def test_pages_that_the_code_names_exist() -> None:
     files = [
         *(ROOT / "src").rglob("*.py"),
-        *(ROOT / "benchmarks").glob("*.py"),
+        *(ROOT / "benchmarks").rglob("*.py"),
         *filter(Path.is_file, (ROOT / "deploy").rglob("[!.]*")),
     ]
     named = {name for file in files for name in re.findall(rb"docs/[\w/-]+\.md", file.read_bytes())}

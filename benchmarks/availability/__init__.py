@@ -1,0 +1,1 @@
+"""What do clients notice during failures, overload and membership changes?"""

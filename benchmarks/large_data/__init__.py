@@ -1,0 +1,1 @@
+"""How does a node behave when its data outgrows memory, or keeps growing?"""

@@ -1,0 +1,222 @@
+"""Three nodes with a large store on a slow disk, for `large_store.py`.
+
+The records are written once, directly as table files. All nodes and runs share those files through hard links.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import mmap
+import os
+import shutil
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from random import Random
+from typing import Any
+
+from rocksdict import IngestExternalFileOptions, Rdict, SstFileWriter
+
+from benchmarks.shared.local_nodes import FIRST_PORT, cpu_s, say
+from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES, STRICT_RECOVERY, TABLE_FILE_BYTES, options_for
+from quorate.base.errors import QuorateError
+from quorate.base.keyspace import canonical_name, prefix_end, slot_of_name, storage_key
+from quorate.base.limits import MIB, SLOTS
+from quorate.base.ports import Space
+from quorate.cli.connections.link import Link
+from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.record import Record, Sibling, encode_record
+from quorate.replica.saved_trees import PREFIX
+from quorate.storage.envelope import digest_of, pack
+
+BUCKET = b"large"
+FOUNDERS = (1, 2, 3)
+CACHE_BYTES = 24 * MIB
+
+
+class Disk(ctypes.Structure):
+    """The state of `slow_disk.c`, which all nodes share."""
+
+    _fields_ = [(name, ctypes.c_int64) for name in ("delay_us", "reads", "bytes", "loop_reads")]
+
+
+class LargeCluster:
+    """Runs the nodes in `path` with the installation of Quorate that belongs to `python`."""
+
+    def __init__(self, python: str, path: Path) -> None:
+        self._quorate = [python, "-m", "quorate.cli.main"]
+        self.path = path
+        self.directories = {number: path / f"n{number}" for number in (*FOUNDERS, 4)}
+        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
+        self._commands: list[subprocess.Popen[bytes]] = []
+        source = Path(__file__).with_name("slow_disk.c")
+        subprocess.run(["cc", "-shared", "-fPIC", source, "-o", path / "slow_disk.so"], check=True)
+        (path / "node.toml").write_text(f"cache_bytes_max = {CACHE_BYTES}\n")
+        (path / "disk").write_bytes(bytes(Disk()))
+        with (path / "disk").open("r+b") as file:
+            self.disk = Disk.from_buffer(mmap.mmap(file.fileno(), 0))
+
+    def launch(self, number: int) -> None:
+        peers = ",".join(address(one, 200) for one in FOUNDERS)
+        command = [*self._quorate, "start", "--config", str(self.path / "node.toml"), "--name", f"n{number}"]
+        command += ["--host", f"h{number}", "--data", str(self.directories[number])]
+        command += ["--peers", peers] if number in FOUNDERS else ["--join", address(1, 200)]
+        for kind, offset in ("client", 0), ("http", 100), ("peer", 200):
+            command += [f"--{kind}-listen", address(number, offset)]
+        environment = {
+            **os.environ,
+            "QUORATE_SECRET": "a secret for this benchmark only",
+            "LD_PRELOAD": str(self.path / "slow_disk.so"),
+            "SLOW_DISK": str(self.path / "disk"),
+        }
+        with (self.path / "log").open("ab") as log:
+            self.nodes[number] = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment
+            )
+
+    def await_port(self, number: int) -> None:
+        """Return as soon as a launched node listens for its peers."""
+        while self.nodes[number].poll() is None:
+            with suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", FIRST_PORT + 200 + number)):
+                return
+            time.sleep(0.002)
+
+    def start(self, *numbers: int) -> None:
+        for number in numbers:
+            self.launch(number)
+        if not self.wait(self.is_ready, 3_600):
+            raise SystemExit("the nodes did not become ready")
+
+    def stop(self, *numbers: int, kill: bool = False) -> None:
+        processes = [self.nodes.pop(number) for number in numbers]
+        for process in processes:
+            (process.kill if kill else process.terminate)()
+        for process in processes:
+            process.wait()
+
+    def close(self) -> None:
+        for command in self._commands:
+            command.kill()
+            command.wait()
+        self.stop(*self.nodes, kill=True)
+
+    def command(self, *arguments: str) -> Callable[[], bool]:
+        """Start a command. Returns a function that tells whether it has ended."""
+        with (self.path / "log").open("ab") as log:
+            process = subprocess.Popen([*self._quorate, *arguments, "--node", address(1)], stdout=log, stderr=log)
+        self._commands.append(process)
+        return lambda: process.poll() == 0
+
+    def wait(self, is_done: Callable[[], object], limit_s: float) -> bool:
+        """Return False if `is_done` has not become true in time."""
+        ends = time.monotonic() + limit_s
+        while time.monotonic() < ends:
+            if any(process.poll() for process in [*self.nodes.values(), *self._commands]):
+                raise SystemExit(f"a process has failed:\n{(self.path / 'log').read_text()[-2_000:]}")
+            with suppress(QuorateError):
+                if is_done():
+                    return True
+            time.sleep(0.25)
+        return False
+
+    def document(self, command: str) -> Any:
+        with Link(address(1)) as link:
+            return link.document(command)
+
+    def reports(self) -> list[dict[str, Any]]:
+        return [member["report"] for member in self.document("KV.STATUS")["members"]]
+
+    def is_ready(self) -> bool:
+        """True if all nodes serve, have all their data, and have their hash trees."""
+        return all(
+            "trees" in one
+            and one["trees"]["ready"] == one["trees"]["partitions"]
+            and not (one["not_ready_because"] or one["partitions_being_filled"])
+            for one in self.reports()
+        )
+
+    def counted(self, event: str) -> int:
+        return sum(one.get("counters", {}).get(event, 0) for one in self.reports())
+
+    def cpu_s(self) -> float:
+        return sum(cpu_s(process.pid) for process in self.nodes.values())
+
+    def peak_mib(self) -> int:
+        """The most memory that any node has used."""
+        states = [Path(f"/proc/{process.pid}/status").read_text() for process in self.nodes.values()]
+        return max(int(state.split("VmHWM:")[1].split()[0]) for state in states) // 1024
+
+
+def address(number: int, offset: int = 0) -> str:
+    return f"127.0.0.1:{FIRST_PORT + offset + number}"
+
+
+def copy_directory(source: Path, target: Path) -> None:
+    def copy(old: str, new: str) -> None:
+        (os.link if old.endswith(".sst") else shutil.copy2)(old, new)
+
+    shutil.copytree(source, target, copy_function=copy, dirs_exist_ok=True)
+
+
+@contextmanager
+def large_cluster(python: str, folder: Path, keys: int, value_bytes: int) -> Iterator[LargeCluster]:
+    """Run a copy of the cluster that is kept in `folder`. The first run builds it."""
+    version = subprocess.check_output([python, "-c", "import quorate; print(quorate.__version__)"], text=True).strip()
+    kept = folder / f"{keys}-keys-of-{value_bytes}" / f"{version}-port-{FIRST_PORT}"
+    if not kept.exists():
+        say(f"building {kept}")
+        _build(python, kept, keys, value_bytes)
+    with tempfile.TemporaryDirectory(dir=folder) as path:
+        copy_directory(kept, Path(path))
+        with closing(LargeCluster(python, Path(path))) as cluster:
+            cluster.start(*FOUNDERS)
+            yield cluster
+
+
+def _build(python: str, kept: Path, keys: int, value_bytes: int) -> None:
+    tables = kept.with_name("tables")
+    kept.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=kept.parent) as path, closing(LargeCluster(python, Path(path))) as cluster:
+        cluster.start(*FOUNDERS)
+        partitions = cluster.reports()[0]["trees"]["partitions"]
+        cluster.stop(*FOUNDERS)
+        if not tables.exists():
+            _write_tables(Path(path, "tables"), keys, value_bytes, partitions)
+            Path(path, "tables").rename(tables)
+        for number in FOUNDERS:
+            copy_directory(tables, Path(path, "tables"))
+            _ingest(cluster.directories[number], Path(path, "tables"))
+        cluster.start(*FOUNDERS)
+        cluster.stop(*FOUNDERS)
+        Path(path).rename(kept)
+
+
+def _write_tables(folder: Path, keys: int, value_bytes: int, partitions: int) -> None:
+    folder.mkdir()
+    names = (b"%d" % number for number in range(keys))
+    ordered = sorted(
+        storage_key(slot_of_name(canonical_name(BUCKET, one)) * partitions // SLOTS, BUCKET, one) for one in names
+    )
+    actor, random, per_file = make_actor(1, 1), Random(1), TABLE_FILE_BYTES // (value_bytes + 50)
+    for first in range(0, keys, per_file):
+        writer = SstFileWriter(options_for(MIB, MIB, STRICT_RECOVERY)[0])
+        writer.open(str(folder / f"{first}.sst"))
+        for key in ordered[first : first + per_file]:
+            sibling = Sibling(actor, 1, 1_700_000_000_000 << 16, random.randbytes(value_bytes))
+            body = encode_record(Record({actor: 1}, [sibling]))
+            writer[key] = pack(digest_of(key, body), 0, body)
+        writer.finish()
+
+
+def _ingest(directory: Path, tables: Path) -> None:
+    """Move `tables` into a stopped node's store, and remove its hash trees, so that it rebuilds them."""
+    moving = IngestExternalFileOptions()
+    moving.set_move_files(True)
+    with closing(Rdict(str(directory / "store" / "rocksdb"), *options_for(MIB, MIB, STRICT_RECOVERY))) as database:
+        database.ingest_external_file([str(file) for file in tables.iterdir()], moving)
+        with closing(database.get_column_family(FAMILY_NAMES[Space.META])) as meta:
+            meta.delete_range(PREFIX, prefix_end(PREFIX))

@@ -1,0 +1,1 @@
+"""How does a cluster behave across hosts and regions? These benchmarks need root, for network namespaces."""

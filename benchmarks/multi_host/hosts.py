@@ -1,0 +1,239 @@
+"""Create a cluster on five hosts, back it up, change its membership in every way, destroy it, and restore it.
+
+    python -m benchmarks.multi_host.hosts [--keys 1000000] [--rate 500]
+
+A host is a network namespace with an address of its own, which needs root, `ip` and `nft`. After each step, values,
+siblings, TTLs, deletions and bucket properties are checked. In the end, each record of the last backup is compared
+with the one in the restored cluster.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import quorate
+from benchmarks.bulk_work.backup import compare, load_text
+from benchmarks.shared.local_nodes import QUORATE, Load, say
+from quorate.base.errors import QuorateError
+from quorate_testing.trials.ground import command
+from quorate_testing.trials.namespaces import Namespaces
+
+SAMPLES = 200
+PEER_PORT, CLIENT_PORT = 7601, 7401
+WAIT_S = 120.0
+SECRET = "only for this measurement"
+
+
+class Hosts:
+    """Hosts h1, h2, …, each with a data directory in `path`."""
+
+    def __init__(self, net: Namespaces, path: Path) -> None:
+        self._net = net
+        self._path = path
+        self.addresses: dict[int, str] = {}
+        self.options: dict[int, Sequence[str]] = {}
+        """More options of `quorate start`, by host."""
+        self._processes: dict[int, subprocess.Popen[bytes]] = {}
+
+    def start(self, hosts: Sequence[int], option: str, others: Sequence[int]) -> None:
+        """Start nodes with `--peers` or `--join`, and the peer addresses of `others`."""
+        for host in (*hosts, *others):
+            self.addresses.setdefault(host, self._net.address(host)[0])
+        peers = ",".join(f"{self.addresses[other]}:{PEER_PORT}" for other in others)
+        for host in hosts:
+            name = f"h{host}"
+            where = ["--name", name, "--host", name, "--data", str(self.data(host)), *self.options.get(host, ())]
+            if option == "--join":
+                where += [f"--peer-listen={self.addresses[host]}:{PEER_PORT}"]
+                where += [f"--client-listen={self.addresses[host]}:{CLIENT_PORT}"]
+            with (self._path / f"{name}.log").open("ab") as log:
+                self._processes[host] = subprocess.Popen(
+                    [*self._net.launcher(host), *QUORATE, "start", *where, option, peers], stdout=log, stderr=log
+                )
+
+    def data(self, host: int) -> Path:
+        return self._path / f"h{host}"
+
+    def end(self, hosts: Sequence[int], how: signal.Signals = signal.SIGTERM) -> None:
+        for host in hosts:
+            self._processes[host].send_signal(how)
+        for host in hosts:
+            self._processes.pop(host).wait()
+
+    def close(self) -> None:
+        self.end(list(self._processes), signal.SIGKILL)
+
+    def move(self, host: int) -> None:
+        """Give a host another address."""
+        old = self.addresses[host]
+        network, _, number = old.rpartition(".")
+        new = self.addresses[host] = f"{network}.{int(number) + 100}"
+        for action, address in (("del", old), ("add", new)):
+            command(*self._net.launcher(host), "ip", "addr", action, f"{address}/24", "dev", "eth0")
+
+    def node(self) -> str:
+        """Return the client address of a running node."""
+        return f"{self.addresses[min(self._processes)]}:{CLIENT_PORT}"
+
+    def run(self, *words: str) -> dict[str, Any]:
+        done = subprocess.run([*QUORATE, *words, "--node", self.node(), "--json"], capture_output=True, check=False)
+        if done.returncode:
+            raise QuorateError(f"`quorate {' '.join(words)}` ended with {done.returncode}: {done.stderr.decode()}")
+        document: dict[str, Any] = json.loads(done.stdout)
+        return document
+
+    def wait(self) -> None:
+        """Wait until all running nodes are up, and their replicas have converged."""
+        eventually(lambda: self._up() >= {f"h{host}" for host in self._processes})
+        eventually(self._repaired)
+
+    def _repaired(self) -> bool:
+        """Run a repair. It can fail while nodes that have just started are still connecting."""
+        try:
+            self.run("repair")
+        except QuorateError:
+            return False
+        return True
+
+    def _up(self) -> set[str]:
+        try:
+            members = self.run("members")["members"]
+        except QuorateError:
+            return set()
+        return {member["name"] for member in members if member["state"] == "up"}
+
+
+def eventually(done: Callable[[], bool]) -> None:
+    until = time.monotonic() + WAIT_S
+    while not done():
+        if time.monotonic() > until:
+            raise SystemExit(f"not within {WAIT_S:.0f} s")
+        time.sleep(0.5)
+
+
+def write_samples(hosts: Hosts) -> None:
+    hosts.run("bucket", "set", "sessions", "conflicts=lww", "w=3")
+    with quorate.connect(hosts.node(), SECRET) as db:
+        carts, sessions = db.bucket("carts"), db.bucket("sessions")
+        for number in range(SAMPLES):
+            seen = carts.put(f"cart{number}", b"first")
+            carts.put(f"cart{number}", b"milk", context=seen)
+            carts.put(f"cart{number}", b"eggs", context=seen)
+            sessions.put(b"\xff%d" % number, b"token", ttl=86_400)
+            carts.put(f"gone{number}", b"x")
+            carts.delete(f"gone{number}")
+
+
+def wrong_samples(hosts: Hosts) -> int:
+    wrong = 0
+    with quorate.connect(hosts.node(), SECRET) as db:
+        carts, sessions = db.bucket("carts"), db.bucket("sessions")
+        for number in range(SAMPLES):
+            found = sorted(sibling.data for sibling in carts.get(f"cart{number}").siblings)
+            (session,) = sessions.get(b"\xff%d" % number).siblings
+            wrong += found != [b"eggs", b"milk"] or session.data != b"token" or bool(carts.get(f"gone{number}"))
+    properties = hosts.run("bucket", "show", "sessions")
+    assert (properties["conflicts"], properties["w"]) == ("lww", 3), properties
+    return wrong
+
+
+@contextmanager
+def step(hosts: Hosts, name: str, *, empty: bool = False) -> Iterator[None]:
+    """Run one step, wait until the replicas have converged, and check the sample keys, if any."""
+    began = time.monotonic()
+    yield
+    hosts.wait()
+    checked = "" if empty else f", {wrong_samples(hosts)} of {3 * SAMPLES} keys wrong"
+    say(f"{name}: {time.monotonic() - began:.0f} s{checked} ({load_text()})")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--rate", type=int, default=500, help="operations a second during backup and restarts")
+    options = parser.parse_args()
+    os.environ["QUORATE_SECRET"] = os.environ["QUORATE_PASSWORD"] = SECRET
+    net = Namespaces(9, delays=False)
+    net.open()
+    with tempfile.TemporaryDirectory(prefix="quorate-hosts-") as name:
+        hosts = Hosts(net, Path(name))
+        try:
+            live(hosts, Path(name), options.keys, options.rate)
+        except QuorateError as error:
+            raise SystemExit(f"{type(error).__name__}: {error}") from error
+        finally:
+            hosts.close()
+            net.close()
+
+
+def live(hosts: Hosts, path: Path, keys: int, rate: int) -> None:
+    first = (1, 2, 3, 4, 5)
+    with step(hosts, "founded on five hosts", empty=True):
+        hosts.start(first, "--peers", first)
+    with step(hosts, f"wrote {keys} keys"):
+        write_samples(hosts)
+        many = ("--keys", str(keys), "--value-bytes", "50", "--processes", "2")
+        Load(hosts.node(), "--workload", "get", "--seconds", "1", *many).finish()
+    load = busy(hosts, rate, 20)
+    made = hosts.run("backup", str(path / "backups"))
+    say(f"backed up {made['size_bytes'] / 2**20:.0f} MiB in {made['seconds']} s, with {load_text()}")
+    report_errors(load)
+    with step(hosts, "lost the disk of h3"):
+        hosts.end([3], signal.SIGKILL)
+        shutil.rmtree(path / "h3")
+        hosts.start([3], "--peers", first)
+    with step(hosts, "gave all hosts new addresses"):
+        hosts.end(first)
+        for host in first:
+            hosts.move(host)
+        hosts.start(first, "--peers", first)
+    with step(hosts, "restarted all hosts in turn, under load"):
+        load = busy(hosts, rate, 30)
+        for host in reversed(first):
+            hosts.end([host])
+            hosts.start([host], "--peers", first)
+            eventually(lambda: len(hosts._up()) == len(first))
+        report_errors(load)
+    with step(hosts, "replaced the dead host h5 by h6"):
+        hosts.end([5], signal.SIGKILL)
+        hosts.start([6], "--join", (1, 2))
+        eventually(lambda: any(one["name"] == "h6" for one in hosts.run("members")["candidates"]))
+        hosts.run("replace", "h5", "--by", "h6", "--stopped", "--yes")
+    hosts.run("backup", str(path / "backups"))
+    hosts.close()
+    for data in path.glob("h*"):
+        shutil.rmtree(data, ignore_errors=True)
+    rest = (7, 8, 9)
+    with step(hosts, "lost all directories, and restored the backup on three hosts"):
+        hosts.start(rest, "--peers", rest)
+        eventually(lambda: len(hosts._up()) == len(rest))
+        say(f"restored: {hosts.run('restore', str(path / 'backups'))}")
+    hosts.run("backup", str(path / "again"))
+    compare(path / "backups", path / "again")
+
+
+def busy(hosts: Hosts, rate: int, seconds: int) -> Load:
+    """Run clients that check their reads, in a separate bucket."""
+    figures = ("--rate", str(rate), "--seconds", str(seconds), "--keys", "2000", "--bucket", "other")
+    return Load(hosts.node(), "--workload", "mixed", "--check", *figures)
+
+
+def report_errors(load: Load) -> None:
+    checked, phases = load.finish()
+    succeeded = phases[-1]["success"]
+    say(f"  clients: {succeeded:.2%} succeeded, {checked['lost']} writes lost, {checked['unread']} keys not readable")
+
+
+if __name__ == "__main__":
+    main()

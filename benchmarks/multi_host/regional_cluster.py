@@ -1,0 +1,196 @@
+"""A cluster with three hosts and its own clients in each region, and the checks of `regions.py`.
+
+With n=3, each host keeps all records. So all stores must be equal when replication has caught up.
+"""
+
+from __future__ import annotations
+
+import json
+import signal
+import subprocess
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from heapq import merge
+from itertools import groupby
+from operator import itemgetter
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryFile
+from typing import IO, Any
+
+import quorate
+from benchmarks.multi_host.hosts import CLIENT_PORT, SECRET, Hosts, eventually
+from benchmarks.shared.local_nodes import QUORATE, say
+from quorate.adapters.storage.snapshot import Snapshot
+from quorate.base.errors import QuorateError, StorageError
+from quorate.base.ports import Space
+from quorate.storage.envelope import unpack
+from quorate_testing.trials.regional_network import RegionalNetwork
+
+HOSTS = 3
+"""In each region."""
+VERIFY_S = 120
+CLIENT_TIMEOUT_MS = 10_000
+_END = b"\xff" * 8
+
+
+class RegionalCluster(Hosts):
+    def __init__(self, net: RegionalNetwork, path: Path) -> None:
+        super().__init__(net, path)
+        self.net = net
+        for region in net.regions:
+            for host in net.hosts(region):
+                self.options[host] = ("--region", region)
+
+    def found(self, regions: Sequence[str]) -> None:
+        """Start a new cluster, and wait until all nodes are up."""
+        hosts = [host for region in regions for host in self.net.hosts(region)]
+        self.start(hosts, "--peers", hosts)
+        self.wait_up(len(hosts))
+
+    def wait_up(self, count: int) -> None:
+        eventually(lambda: len(self._up()) == count)
+
+    def seeds(self, region: str) -> str:
+        return ",".join(f"{self.addresses[host]}:{CLIENT_PORT}" for host in self.net.hosts(region))
+
+    @contextmanager
+    def client(self, region: str) -> Iterator[quorate.Client]:
+        """A client of a region, for use by this thread within the context."""
+        with (
+            self.net.among_clients(region),
+            quorate.connect(self.seeds(region), SECRET, timeout_ms=CLIENT_TIMEOUT_MS) as client,
+        ):
+            yield client
+
+    def differing(self, regions: Sequence[str]) -> int:
+        """Count the records that differ between hosts. It reads their stores, even while the nodes run."""
+        stores = []
+        try:
+            for region in regions:
+                stores += [self._store(host) for host in self.net.hosts(region)]
+            return count_differing([_digests(store) for store in stores])
+        finally:
+            for store in stores:
+                store.close()
+
+    def _store(self, host: int) -> Snapshot:
+        return Snapshot(self.data(host) / "store" / "rocksdb")
+
+    def record_bytes(self, region: str, more_than: int) -> int:
+        """The median size of records with values of at least so many bytes: keys, values and clocks."""
+        store = self._store(self.net.hosts(region)[0])
+        try:
+            sizes = [len(key) + len(stored) for key, stored in store.scan(Space.DATA, b"", _END)]
+            return int(median(size for size in sizes if size > more_than))
+        finally:
+            store.close()
+
+    def wait_equal(self, regions: Sequence[str], timeout_s: float) -> float:
+        """Seconds until all stores are equal; infinite if they are not within `timeout_s`."""
+        began = shown = time.monotonic()
+        while (waited_s := time.monotonic() - began) < timeout_s:
+            try:
+                differing = self.differing(regions)
+            except StorageError:  # A file was deleted while it was being read.
+                continue
+            if not differing:
+                return waited_s
+            if time.monotonic() - shown > 10:
+                shown = time.monotonic()
+                say(f"  after {waited_s:.0f} s, {differing} records differ")
+            time.sleep(0.5)
+        return float("inf")
+
+
+def _digests(store: Snapshot) -> Iterator[tuple[bytes, int]]:
+    return ((key, unpack(key, stored)[0]) for key, stored in store.scan(Space.DATA, b"", _END))
+
+
+def count_differing(stores: Sequence[Iterator[tuple[bytes, int]]]) -> int:
+    """Each store lists (key, digest) in the order of keys."""
+    differing = 0
+    for _, copies in groupby(merge(*stores), key=itemgetter(0)):
+        digests = [digest for _, digest in copies]
+        differing += len(digests) != len(stores) or len(set(digests)) != 1
+    return differing
+
+
+class RegionalLoad:
+    """A `quorate bench` in each region at the same time, which uses the nodes of its region."""
+
+    def __init__(self, cluster: RegionalCluster, regions: Sequence[str], bucket: str, *options: str) -> None:
+        """Each region has a bucket of its own, whose name begins with `bucket`."""
+        self._cluster = cluster
+        self._bucket = bucket
+        self._running: dict[str, tuple[subprocess.Popen[bytes], IO[bytes]]] = {}
+        for region in regions:
+            where = ("--node", cluster.seeds(region), "--bucket", f"{bucket}-{region}")
+            output = TemporaryFile()  # noqa: SIM115 (a pipe would be full after some minutes)
+            with cluster.net.among_clients(region):
+                process = subprocess.Popen([*QUORATE, "bench", "--json", *where, *options], stdout=output)
+            self._running[region] = process, output
+
+    def wait_written(self, keys: int) -> None:
+        """Wait until each load generator has written all its keys once, and starts the measured load."""
+        for region in self._running:
+            with self._cluster.client(region) as client:
+                bucket = client.bucket(f"{self._bucket}-{region}")
+                eventually(lambda bucket=bucket: is_there(bucket, f"user{keys - 1:012}"))
+
+    def finish(self, timeout_s: float) -> dict[str, list[dict[str, Any]]]:
+        """Return the output lines of each load generator."""
+        lines = {}
+        try:
+            for region, (process, output) in self._running.items():
+                process.wait(timeout_s)
+                output.seek(0)
+                lines[region] = [json.loads(line) for line in output]
+                if not lines[region]:
+                    raise SystemExit(f"the load in {region} ended with {process.returncode}")
+        finally:
+            self.kill()
+        return lines
+
+    def stop(self) -> dict[str, list[dict[str, Any]]]:
+        """Stop the load early. With `--check`, all keys are then read once more."""
+        for process, _ in self._running.values():
+            process.send_signal(signal.SIGTERM)
+        return self.finish(VERIFY_S)
+
+    def kill(self) -> None:
+        for process, _ in self._running.values():
+            process.kill()
+
+
+def is_there(bucket: quorate.Bucket, key: str) -> bool:
+    try:
+        return bool(bucket.get(key))
+    except QuorateError:  # The nodes may be busy.
+        return False
+
+
+class Verdicts:
+    """Compares results with their targets."""
+
+    def __init__(self) -> None:
+        self.missed: list[str] = []
+
+    def judge(self, what: str, measured: str, aim: str, met: bool) -> None:
+        say(f"{'ok  ' if met else 'MISS'} {what}: {measured} (aim: {aim})")
+        if not met:
+            self.missed.append(what)
+
+    def judge_clients(self, lines: dict[str, list[dict[str, Any]]]) -> None:
+        """Check the results of loads with `--check`: no request failed, and no write was missed or lost."""
+        for region, printed in lines.items():
+            *windows, phase, check = printed
+            failed = phase["failed_puts"] + phase["failed_gets"]
+            requests = f"{phase['count'] + failed} requests, {failed} failed {phase['errors'] or ''}".strip()
+            self.judge(f"clients in {region}", requests, "0 failed", failed == 0)
+            for window in windows:
+                if window["errors"]:
+                    say(f"  {time.strftime('%H:%M:%S', time.gmtime(window['unix_ms'] / 1000))} {window['errors']}")
+            wrong = f"{check['lost']} lost, {check['unread']} not readable"
+            self.judge(f"acknowledged writes in {region}", wrong, "0", check["lost"] + check["unread"] == 0)

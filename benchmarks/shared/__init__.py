@@ -1,0 +1,1 @@
+"""Clusters, load generators and profilers that several benchmarks use."""
