@@ -1,4 +1,4 @@
-<!-- Cassandra as its makers publish it on Maven Central: `benchmarks/peer_stores.py` copies these files. -->
+<!-- Cassandra as its makers publish it on Maven Central: `stores.py` copies these files. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>org.quorate</groupId>
