@@ -15,6 +15,7 @@ from quorate.data.session import Operation
 from quorate.data.workspaces.workspace import Fetched, Workspace
 from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.interface.store import KeyStore
+from quorate.values.collections.open_value import OpenValue
 from quorate.values.pages.page_set import PageSet
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import LeaderKeys
@@ -88,6 +89,9 @@ class LeaderWorkspace(Workspace):
         if type(request) is PutRequest:
             return self._keys.put(request)
         return self._keys.get((request.bucket, request.key))
+
+    def open_value(self, key: Key) -> OpenValue | None:
+        return self._keys.open_value(key)
 
     def preparing(self, request: PutRequest) -> Iterator[object]:
         return iter(())

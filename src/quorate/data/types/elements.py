@@ -23,12 +23,14 @@ from quorate.base.limits import (
 )
 from quorate.data import built_trees, paged_reads, slices
 from quorate.data.keys import Key, check_element_name
+from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
 from quorate.data.transactions import many_keys
 from quorate.data.ttls import BUCKET
 from quorate.dynamo.requests import GetResult, Outcome, Outcomes
 from quorate.storage.element_types import Elements, ElementValue
 from quorate.values.collections.members import TOO_MUCH, Members, PagedMembers
+from quorate.values.collections.open_value import OpenValue
 from quorate.values.elements.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change
 from quorate.values.elements.elements import COUNTER, EXPIRY, value_of, values
 from quorate.values.pages import layout
@@ -53,6 +55,15 @@ def check_type(found: GetResult, kinds: bytes) -> None:
     """Raise WRONGTYPE unless the key is absent or has one of these types. `COUNTER` stands for strings."""
     if found.found and (COUNTER if found.collection is None else found.collection.elements[0].name[:1]) not in kinds:
         raise Failed(WRONG_TYPE)
+
+
+def open_value(session: Session, key: Key, kind: bytes) -> OpenValue | None:
+    """Return the key's list or stream if a leader is collecting its changes. Any other read makes it write them."""
+    found = None if session.workspace is None else session.workspace.open_value(key)
+    if found is None or found.kind != kind:
+        return None
+    require(session.account, Need.READ, key[0])
+    return found
 
 
 async def look(

@@ -231,6 +231,8 @@ def require_order(session: Session, keys: Sequence[Key]) -> None:
 
 
 async def _look(session: Session, key: Key, reader: Callable[[Members], T]) -> T:
+    if (opened := elements.open_value(session, key, LIST)) is not None:
+        return await paged_reads.fetching(session.store, partial(reader, opened))
     require_order(session, [key])
     return await elements.look(session, key, LIST, reader)
 

@@ -183,7 +183,7 @@ async def take(
         if kind != LIST:
             entries = await sorted_sets.pop(inside, key, count, last)
             return _of_members(inside, key, kind, last)._replace(entries=entries) if entries else None
-        expiry_ms = (await inside.get(key)).own_expiry_ms if will_undo else -1
+        expiry_ms = await _own_expiry_ms(inside, key) if will_undo else -1
         found, _ = await lists.read_end(inside, key, count, not last)
         if found:
             await elements.change(inside, key, [Change(REMOVE, element.name) for element in found])
@@ -198,10 +198,14 @@ async def move(session: Session, source: Key, target: Key, from_last: bool, to_l
     found, _ = await lists.read_end(session, source, 1, not from_last)
     if not found:
         return None
-    taken = _of_list(source, from_last, found, (await session.get(source)).own_expiry_ms)
+    taken = _of_list(source, from_last, found, await _own_expiry_ms(session, source))
     await lists.move(session, source, target, not from_last, not to_last)
     pushed, _ = await lists.read_end(session, target, 1, not to_last)
     return Moved(taken, target, pushed[0].name)
+
+
+async def _own_expiry_ms(session: Session, key: Key) -> int:
+    return (elements.open_value(session, key, LIST) or await session.get(key)).own_expiry_ms
 
 
 def _of_members(session: Session, key: Key, kind: bytes, last: bool) -> Popped:

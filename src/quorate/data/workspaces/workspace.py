@@ -36,6 +36,7 @@ from quorate.interface.store import (
     Notifications,
 )
 from quorate.values.collections.long_writes import precomputing
+from quorate.values.collections.open_value import OpenValue
 from quorate.values.elements.changes import ASSIGN, IF_UNCHANGED, Change, adopts, is_long
 from quorate.values.elements.elements import EXPIRY, value_elements
 from quorate.values.pages.incremental_write import IncrementalWrite
@@ -187,6 +188,10 @@ class Workspace:
         it."""
         draft = self._drafts.get(key)
         return () if draft is None or draft.element_list is None else draft.element_list.elements
+
+    def open_value(self, key: Key) -> OpenValue | None:
+        """Return a list or stream whose changes a leader is collecting."""
+        return None
 
     def preparing(self, request: PutRequest) -> Iterator[object]:
         """Do the slow part of `request` in small steps. The next put must be that request."""

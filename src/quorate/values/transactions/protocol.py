@@ -18,6 +18,7 @@ from typing import Final, NamedTuple, Protocol
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetResult, Outcomes, PutResult
 from quorate.dynamo.versions.record_types import Context
+from quorate.values.collections.open_value import OpenValue
 from quorate.values.elements.changes import IF_UNCHANGED, adopts
 from quorate.values.intent_types import KeyName, Step
 from quorate.values.pages.adoption import Builder
@@ -173,6 +174,9 @@ class LeaderKeys(Protocol):
     def get(self, name: KeyName) -> GetResult | Failure: ...
 
     def put(self, request: PutRequest) -> GetResult | PutResult | Failure: ...
+
+    def open_value(self, name: KeyName) -> OpenValue | None:
+        """Return the key's list or stream if it is open. Reading that spares the write which a `get` would cause."""
 
     def pages(self, name: KeyName) -> PageSet:
         """Return the pages of a key that the program has read."""

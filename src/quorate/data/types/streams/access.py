@@ -37,7 +37,7 @@ async def read(session: Session, key: Key, function: Function[T]) -> T:
 
 
 async def _run(session: Session, key: Key, function: Function[T]) -> tuple[T, Stream]:
-    members = await elements.members_of(session, key, STREAM)
+    members = elements.open_value(session, key, STREAM) or await elements.members_of(session, key, STREAM)
     while True:
         try:
             stream = Stream(members, session.now_ms())

@@ -113,9 +113,10 @@ class BatchRun:
 
     def conclude(self, request: PutRequest) -> tuple[PutResult, list[KeyWrite]]:
         """Return the result of the batch's put, and the keys that this depends on."""
-        keys, writes = self._keys, self._keys.used()
+        keys = self._keys
+        is_valid, writes = not keys.unloaded and keys.close_values(), keys.used()
         result, holder = PutResult(EMPTY_CONTEXT, 0, tuple(self._outcomes)), writes[0].value
-        if keys.unloaded:
+        if not is_valid:
             result, writes = NOT_RUN, writes[:1]
         if self._delivery.attempt or (keys.has_written and result.done):
             if keys.wall_ms() - (context_of(holder.record).time >> LOGICAL_BITS) > _RENEWAL_MS:

@@ -15,6 +15,7 @@ from quorate.replica.pages.messages import PagesPush
 from quorate.replica.pages.store import PageStore
 from quorate.replica.registers.register_store import Held, RegisterStore
 from quorate.replica.registers.tail import Tail
+from quorate.values.collections.open_value import OpenValue
 from quorate.values.pages.layout import is_paged
 from quorate.values.registers.register_types import NO_BALLOT, Ballot, Register
 from quorate.values.registers.register_values import RegisterValue
@@ -46,6 +47,8 @@ class KeyWrite:
         self.size_bytes = len(held.body)
         self.found: GetResult | None = None
         """In a program, the result of the last get, until the next put."""
+        self.open_value: OpenValue | None = None
+        """In a program, the list or stream with the changes that `value` still lacks."""
         self.trace = 0
         """The flags that a transaction of several keys leaves in the record (`values.transactions.traces`)."""
         self._held = held

@@ -22,10 +22,11 @@ from quorate.base.limits import (
     ONE_ROUND_WRITES_BYTES_MAX,
     PROGRAM_REPLY_BYTES_MAX,
 )
-from quorate.dynamo.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, Outcomes, PutResult
 from quorate.dynamo.versions.record import Dot, Record
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.consistent.groups.key_writes import KeyWrite, mark_transaction
+from quorate.values.collections.open_value import OpenValue, may_collect
 from quorate.values.elements.changes import adopts, is_long
 from quorate.values.intent_types import KeyName
 from quorate.values.pages.page_set import PageSet
@@ -34,6 +35,25 @@ from quorate.values.requests import Delivery, PutRequest
 
 _DECLINED: Final = Failure("unavailable", "the transaction runs again on the client's node")
 NOT_RUN: Final = PutResult(EMPTY_CONTEXT, 0, (), False)
+
+
+class _Undo:
+    """A key's state before a put, or before its open value was written."""
+
+    def __init__(self, write: KeyWrite, is_put: bool) -> None:
+        self.write, self.is_put = write, is_put
+        self.record: Record | None = write.value.record
+        self.dot: Dot | None = write.value.dot
+        self.open_value = write.open_value
+
+    def has_changed(self) -> bool:
+        write = self.write
+        return self.is_put and (write.value.record is not self.record or write.open_value is not self.open_value)
+
+    def restore(self) -> None:
+        write = self.write
+        write.value.record, write.value.dot = self.record, self.dot
+        write.open_value, write.found = self.open_value, None
 
 
 class GroupKeys:
@@ -47,8 +67,8 @@ class GroupKeys:
         self._now_ms = now_ms
         self._begin = begin
         self._keys: dict[KeyName, KeyWrite] = {}
-        self._undo: list[tuple[KeyWrite, Record | None, Dot | None]] = []
-        """The puts of the running program."""
+        self._undo: list[_Undo] = []
+        """The changes of the running program."""
         self._records_bytes = self._values_bytes = 0
         self.first: KeyWrite | None = None
         """The key that the programs were sent to, which keeps their replies."""
@@ -72,7 +92,7 @@ class GroupKeys:
 
     def changed(self) -> list[KeyWrite]:
         """The keys that the running program has changed."""
-        return list({write.key: write for write, record, _ in self._undo if write.value.record is not record}.values())
+        return list({one.write.key: one.write for one in self._undo if one.has_changed()}.values())
 
     def keep_program(self, changed: list[KeyWrite]) -> None:
         """End the running program, which has `changed` these keys."""
@@ -109,7 +129,7 @@ class GroupKeys:
             fits = len(reply or b"") <= PROGRAM_REPLY_BYTES_MAX and first.value.can_complete(result)
         else:
             fits = len(reply or b"") <= ONE_ROUND_WRITES_BYTES_MAX
-        if reply is None or self.is_declined or self.unloaded or not fits:
+        if reply is None or self.is_declined or self.unloaded or not fits or not self.close_values():
             result = NOT_RUN
         elif changed and first.value.record is None:
             # An absent key needs a tombstone to keep the reply, which would abort a WATCH of it. So name another key.
@@ -125,11 +145,18 @@ class GroupKeys:
 
     def get(self, name: KeyName) -> GetResult | Failure:
         write = self._open(name)
-        if write is None:
-            return _DECLINED
+        if write is None or not self._close(write):
+            return self._decline()
+        return self._read(write)
+
+    def _read(self, write: KeyWrite) -> GetResult:
         if write.found is None:
             write.found = got(write.value.record, key_hash(write.key), self._now_ms)
         return write.found
+
+    def open_value(self, name: KeyName) -> OpenValue | None:
+        write = self._keys.get(name)
+        return None if write is None else write.open_value
 
     def put(self, request: PutRequest) -> GetResult | PutResult | Failure:
         write = self._open((request.bucket, request.key))
@@ -140,13 +167,49 @@ class GroupKeys:
             self.postpone()
         if write is None or self.is_declined or is_long(request.changes) or adopts(request.changes):
             return self._decline()
-        value = write.value
-        self._undo.append((write, value.record, value.dot))
-        write.found = None
         try:
-            return value.apply(request)
+            if (outcomes := self._collect(write, request)) is not None:
+                return PutResult(EMPTY_CONTEXT, 0, outcomes)
+            if not self._close(write):
+                return self._decline()
+            self._undo.append(_Undo(write, True))
+            write.found = None
+            return write.value.apply(request)
         except (StorageError, Overloaded):  # The run lacks a page, or an actor.
             return self._decline()
+
+    def _collect(self, write: KeyWrite, request: PutRequest) -> Outcomes | None:
+        """Add a put to the key's open value if possible. The first put is written, as it is usually the only one.
+
+        So is every put in a bucket with a TTL, which restarts even if the changes cancel out.
+        """
+        value = write.value
+        if value.dot is None or request.condition or value.ttl_ms() or not may_collect(request.changes):
+            return None
+        opened = write.open_value or OpenValue.of(value.pages, self._read(write))
+        collected = None if opened is None else opened.after(request.changes)
+        if collected is None:
+            return None
+        self._undo.append(_Undo(write, True))
+        write.open_value = collected[0]
+        return collected[1]
+
+    def _close(self, write: KeyWrite) -> bool:
+        """Write the key's open value, if it has one. Returns False if that fails."""
+        opened = write.open_value
+        if opened is None:
+            return True
+        self._undo.append(_Undo(write, False))
+        write.open_value = write.found = None
+        changes = opened.changes()
+        try:
+            return not changes or isinstance(write.value.apply(PutRequest(b"", b"", changes=changes)), PutResult)
+        except (StorageError, Overloaded):
+            return False
+
+    def close_values(self) -> bool:
+        """Write all open values. Returns False if that fails, and none of the programs may then take effect."""
+        return False not in [self._close(write) for write in self._keys.values()]
 
     def pages(self, name: KeyName) -> PageSet:
         return self._keys[name].value.pages
@@ -156,8 +219,7 @@ class GroupKeys:
 
     def roll_back(self, savepoint: int) -> None:
         while len(self._undo) > savepoint:
-            write, record, dot = self._undo.pop()
-            write.value.record, write.value.dot, write.found = record, dot, None
+            self._undo.pop().restore()
 
     def _open(self, name: KeyName) -> KeyWrite | None:
         if self.is_declined:

@@ -1,0 +1,73 @@
+"""A leader that collects the changes of a large list or stream replies as if it had written each one."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from hiredis import ReplyError
+
+from quorate.base.options import NodeOptions
+from quorate.node.consistent.groups.programs import GroupKeys
+from quorate.values.collections.open_value import OpenValue
+from tests.unit.node.consistent.groups.group_cluster import GroupCluster
+
+pytestmark = pytest.mark.sources
+
+FAILING = "redis.call('RPUSH', KEYS[1], 'a') redis.call('LPOP', KEYS[1]) return redis.call('DBSIZE') * 0"
+"""The leader declines this script after two writes, and must undo them."""
+COMMANDS = [
+    *["LPUSH b:L #", "RPUSH b:L # #", "LPOP b:L", "RPOP b:L", "LPOP b:L 3", "LMOVE b:L b:M RIGHT LEFT"] * 4,
+    *["LMOVE b:M b:L LEFT LEFT", "LMOVE b:L b:L LEFT RIGHT", "LINDEX b:L ~", "LLEN b:L", "LSET b:L ~ #"] * 2,
+    *["LRANGE b:L 0 -1", "LINSERT b:L BEFORE ~ #", "LREM b:L 1 ~", "RPOP b:L 40", "COPY b:L b:M REPLACE", "EVAL"],
+    *["XADD b:S #-0 n #", "XADD b:S MAXLEN 30 #-0 n #", "XLEN b:S", "XDEL b:S ~-0", "XACK b:S g ~-0"] * 3,
+    *["XREADGROUP GROUP g c COUNT 2 STREAMS b:S >", "XPENDING b:S g", "XRANGE b:S - + COUNT 3", "XTRIM b:S MAXLEN 25"],
+    *["XADD b:L * wrong type", "RPUSH b:S wrong", "PERSIST b:L", "EXPIRE b:L 9000"],
+]
+
+
+def random_pipelines(random):
+    numbers = iter(range(1, 1 << 30))
+
+    def command(line):
+        if line == "EVAL":
+            return "EVAL", FAILING, 1, "b:L"
+        words = [word.replace("#", str(next(numbers))) if "#" in word else word for word in line.split()]
+        return [word.replace("~", str(random.randrange(30))) for word in words]
+
+    yield [*map(command, ["RPUSH b:L #", "XADD b:S #-0 n #"] * 30), ("XGROUP", "CREATE", "b:S", "g", 0)]
+    for _ in range(4):
+        yield [command(random.choice(COMMANDS)) for _ in range(100)]
+        yield [("LRANGE", "b:L", 0, -1), ("LRANGE", "b:M", 0, -1), ("XRANGE", "b:S", "-", "+"), ("PERSIST", "b:L")]
+        yield [command("RPUSH b:L #") for _ in range(80)]
+
+
+def replies_to(seed):
+    cluster = GroupCluster(options=NodeOptions(page_fanout=4))
+    for number in cluster.nodes:
+        cluster.server(number).configured_as_redis = True
+    client = cluster.client(2)
+    replies = [reply for pipeline in random_pipelines(Random(seed)) for reply in client.pipeline(*pipeline)]
+    return [str(reply) if isinstance(reply, ReplyError) else reply for reply in replies]
+
+
+@pytest.mark.extended
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("seed", range(12))
+def test_random_pipelines_get_the_replies_of_single_writes(seed, monkeypatch):
+    written, changes = [], OpenValue.changes
+    monkeypatch.setattr(OpenValue, "changes", lambda self: written.append(changes(self)) or written[-1])
+    collected = replies_to(seed)
+    assert max(map(len, written)) > 10
+    monkeypatch.setattr(GroupKeys, "_collect", lambda self, write, request: None)
+    assert collected == replies_to(seed)
+
+
+def test_no_command_of_a_batch_takes_effect_twice_if_an_open_value_cannot_be_written(monkeypatch):
+    cluster = GroupCluster(options=NodeOptions(page_fanout=4))
+    cluster.server(1), cluster.client(2).call("RPUSH", "b:L", *range(30))
+    cluster.server(2).configured_as_redis = True
+    close = GroupKeys._close
+    monkeypatch.setattr(GroupKeys, "_close", lambda self, write: write.open_value is None and close(self, write))
+    assert cluster.client(2).pipeline(*[("RPUSH", "b:L", "x"), ("INCR", "b:x")] * 3) == [31, 1, 32, 2, 33, 3]
+    assert cluster.counter("transactions_declined")
