@@ -178,6 +178,9 @@ class LeaderKeys(Protocol):
     def open_value(self, name: KeyName) -> OpenValue | None:
         """Return the key's list or stream if it is open. Reading that spares the write which a `get` would cause."""
 
+    def is_watched(self, name: KeyName) -> bool:
+        """True if a client is blocked on a key that the program has used."""
+
     def pages(self, name: KeyName) -> PageSet:
         """Return the pages of a key that the program has read."""
 

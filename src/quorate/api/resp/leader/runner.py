@@ -58,12 +58,12 @@ class _LeaderCall(Call):
     def connected(self) -> bool:
         return True
 
-    def add_effects(self, ran: Ran) -> None:
+    def add_effects(self, ran: Ran, keys: LeaderKeys) -> None:
         """Add what the client's node must do once the program has committed."""
         assert self.workspace is not None
         for effect in self.workspace.after_commit:
             effect()
-        ran.pushed, ran.published = list(self.pushed), self.published
+        ran.pushed, ran.published = list(filter(keys.is_watched, self.pushed)), self.published
         if self._writes:
             ran.events = events.named(self._writes)
 
@@ -101,7 +101,7 @@ class ProgramRunner:
             return None
         if ran is None or MISSING in ran.replies:
             return None
-        call.add_effects(ran)
+        call.add_effects(ran, keys)
         if ran.pushed:
             self._fed = keys, {*ran.pushed, *(self._fed[1] if self._fed[0] is keys else ())}
         return None if ran.published and not program.may_publish else _encode(ran)

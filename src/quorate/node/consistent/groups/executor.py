@@ -248,7 +248,7 @@ class Executor:
         if self._must_load(leader, job.key, held):
             self._load(job, [job.key])
             return False
-        keys = GroupKeys(clock.wall_ms(), partial(self._open, leader, request))
+        keys = GroupKeys(clock.wall_ms(), partial(self._open, leader, request), self._registers.watched)
         first = self._begin(job.key, held, [request], None, keys)
         result = result_without_running(node, leader.term.ring_version, delivery, first.value)
         if result is not None:

@@ -10,7 +10,7 @@ key of another group, the leader *declines*: it changes nothing, and the client'
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Final
 
 from quorate.base.errors import Overloaded, StorageError
@@ -62,8 +62,11 @@ class GroupKeys:
     It is also their clock, which stands still.
     """
 
-    def __init__(self, now_ms: int, begin: Callable[[KeyName, GroupKeys], KeyWrite | None]) -> None:
-        """`begin` opens a key, or returns None if the leader cannot use it now."""
+    def __init__(
+        self, now_ms: int, begin: Callable[[KeyName, GroupKeys], KeyWrite | None], watched: Container[bytes]
+    ) -> None:
+        """`begin` opens a key, or returns None if the leader cannot use it now. `watched` has storage keys."""
+        self._watched = watched
         self._now_ms = now_ms
         self._begin = begin
         self._keys: dict[KeyName, KeyWrite] = {}
@@ -210,6 +213,9 @@ class GroupKeys:
     def close_values(self) -> bool:
         """Write all open values. Returns False if that fails, and none of the programs may then take effect."""
         return False not in [self._close(write) for write in self._keys.values()]
+
+    def is_watched(self, name: KeyName) -> bool:
+        return self._keys[name].key in self._watched
 
     def pages(self, name: KeyName) -> PageSet:
         return self._keys[name].value.pages

@@ -8,7 +8,7 @@ import pytest
 from hiredis import ReplyError
 
 from quorate.base.limits import PROGRAM_REPLY_BYTES_MAX
-from quorate.node.consistent.messages import KeyChanged
+from quorate.node.consistent.messages import AwaitWaiters, KeyChanged
 from quorate.replica.registers.messages import Accept, Accepted, Prepare
 from quorate.values.requests import ForwardPut
 from tests.planted_bugs import caught
@@ -145,6 +145,13 @@ def test_a_push_wakes_only_one_of_the_waiting_workers():
     assert [worker.has_reply() for worker in workers] == [True, False] and cluster.count(KeyChanged) == 1
     cluster.client(1).call("RPUSH", "b:new", "next")
     assert workers[1].has_reply()
+
+
+def test_a_push_waits_for_no_worker_if_none_is_blocked_any_longer():
+    cluster = busy_cluster()
+    assert cluster.client(3).call("BLPOP", "b:new", 0.01) is None
+    cluster.world.run(10)
+    assert cluster.client(2).call("RPUSH", "b:new", "job") == 1 and not cluster.count(AwaitWaiters)
 
 
 @pytest.mark.parametrize("fault", ["kill", "takeover", "ring"])
