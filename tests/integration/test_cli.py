@@ -58,7 +58,7 @@ def test_commands_work_with_one_node_down_and_name_the_missing_nodes_with_two(cl
     cluster.node(2).kill()
     done = cluster.cli("get", "b", "k")
     assert done.returncode == 5, done.stderr
-    assert done.stderr == b"error: 1 of 2 replicas answered the read (no answer from n2, n3)\n"
+    assert done.stderr == b"error: only 1 of the 2 required replicas answered the read (no answer from n2, n3)\n"
     assert cluster.cli("put", "b", "k", "w").returncode in (5, 6)
     cluster.restart(2)
     assert succeeded(cluster, "get", "b", "other").stdout == b"v"  # n1 may count n2 as connected a moment later.
