@@ -129,7 +129,7 @@ def test_a_transcript_does_not_change_the_run_and_marks_where_a_check_failed() -
     outcome = run(3, msgspec.structs.replace(OPTIONS, mutant=planted[1]))
     assert f"trace {outcome.trace_hash}" in result.output
     lines = result.output.splitlines()
-    marks = [index for index, line in enumerate(lines) if f"  {MARK} W: write #" in line]
+    marks = [index for index, line in enumerate(lines) if f"  {MARK} write-quorum: write #" in line]
     assert marks and "DONE" in lines[marks[0] - 1], "right after the answer that should not have been"
     assert "violation found by" in result.output
 
@@ -139,7 +139,7 @@ def test_a_transcript_does_not_change_the_run_and_marks_where_a_check_failed() -
 def test_the_smallest_failing_run_is_shown_with_its_command() -> None:
     result = invoke("--seed", "3", "--shrink", "--jobs", "1", "--mutant", "acknowledge-one-replica-early", *QUICK)
     assert result.return_value == 1
-    assert "1 clients, 1 + 0 keys" in result.output and LEGEND in result.output and f"{MARK} W: " in result.output
+    assert "1 clients, 1 + 0 keys" in result.output and LEGEND in result.output and f"{MARK} write-quorum: " in result.output
     assert "--mutant acknowledge-one-replica-early --faults 'none'" in result.output.splitlines()[-1]
     passing = invoke("--seed", "3", "--shrink", "--jobs", "1", *QUICK)
     assert passing.return_value == 0 and "nothing to make smaller" in passing.output
