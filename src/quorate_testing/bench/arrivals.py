@@ -28,7 +28,7 @@ IN_FLIGHT_MAX: Final = 16_384
 TICK_S: Final = 0.001
 
 Operation = tuple[str, Callable[[], Awaitable[None]]]
-"""Its kind, such as "put" or "get", and how to do it once."""
+"""An operation's kind, such as "put" or "get", and a function that runs it once."""
 
 
 async def closed_loop(

@@ -54,7 +54,7 @@ def latest(keys: Sized, rng: Random) -> Iterator[int]:
 
 
 def key_of(rank: int, keys: int) -> int:
-    return hash((rank,)) % keys  # Of a tuple: an integer is its own hash.
+    return hash((rank,)) % keys  # Hash a tuple, because an integer is its own hash.
 
 
 DISTRIBUTIONS: Final = {"uniform": uniform, "zipfian": zipfian}

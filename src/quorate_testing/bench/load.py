@@ -35,7 +35,7 @@ class Target(Protocol):
 
 
 class Load(msgspec.Struct, frozen=True):
-    """What is asked of the cluster."""
+    """The settings of a load: its keys, values, rate and duration."""
 
     concurrency: int = 64
     seconds: float = 10.0
@@ -51,7 +51,7 @@ class Load(msgspec.Struct, frozen=True):
     """Percentage of gets in the phase "mixed"."""
     distribution: Literal["uniform", "zipfian"] = "uniform"
     ycsb: bool = False
-    """The phases are workloads of YCSB."""
+    """True if the phases are YCSB workloads."""
     fields: int = 0
     """With `ycsb`, a value is a record of this many fields. 0: it is one piece of `value_bytes`."""
     field_bytes: int = 100
@@ -60,7 +60,7 @@ class Load(msgspec.Struct, frozen=True):
     processes: int = 1
 
     def share(self, process: int, processes: int) -> Load:
-        """The part of one of several processes."""
+        """Return the share of the load that one of several processes runs."""
         workers = self.concurrency // processes + (process < self.concurrency % processes)
         rate = self.rate and self.rate / processes
         return msgspec.structs.replace(self, concurrency=workers, rate=rate, process=process, processes=processes)
@@ -129,7 +129,7 @@ class Bench:
 
     async def _run(self, phase: str, seconds: float) -> Recorded:
         load = self._load
-        # The collector need not look at what exists now. Its pauses would be measured.
+        # Exclude existing objects from garbage collection, whose pauses would count as latency.
         settle_garbage_collector()
         settle_allocator()
         recorded = Recorded(phase, load.windows or math.inf)
@@ -143,7 +143,7 @@ class Bench:
         return self._stopped
 
     def _operations(self, phase: str) -> Callable[[], Operation]:
-        """What returns the next operation."""
+        """Return a function that creates the phase's next operation."""
         gets = {"put": 0.0, "get": 1.0, "mixed": self._load.reads / 100}[phase]
         put: Operation = ("put", self._put_any)
         get: Operation = ("get", self._get_any)

@@ -34,7 +34,7 @@ Result = Recorded | Verdict | NotApplicable
 
 
 class Cluster(NamedTuple):
-    """Where the load goes."""
+    """The addresses and settings of the cluster under load."""
 
     node: str
     password: str | None
@@ -96,7 +96,7 @@ def run_phases(cluster: Cluster, load: Load, processes: int, phases: list[str], 
 
 
 class _Member:
-    """One of several processes."""
+    """One of the processes that generate the load."""
 
     def __init__(self, cluster: Cluster, load: Load, checked: bool) -> None:
         # Only a fork can pass on an SSLContext.
@@ -111,7 +111,7 @@ class _Member:
             send(self.pipe, phase)
 
     def result(self) -> Any:
-        """Of the current phase; raises the error that ended it."""
+        """Return the result of the current phase, or raise the error that ended it."""
         result = receive(self.pipe)
         if isinstance(result, QuorateError):
             raise result
@@ -174,4 +174,4 @@ async def _run_phases(
                     done(await bench.measure(phase))
         finally:
             for number in SIGNALS:
-                loop.remove_signal_handler(number)  # uvloop does not when it is closed.
+                loop.remove_signal_handler(number)  # uvloop does not remove its signal handlers when it closes.

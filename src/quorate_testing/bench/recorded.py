@@ -48,7 +48,7 @@ class Recorded:
         """By window and kind of operation."""
 
     def succeeded(self, due_s: float, kind: str, latency_s: float) -> None:
-        """An operation that was due `due_s` after the beginning took `latency_s`."""
+        """Record an operation that was due `due_s` after the start of the phase, and took `latency_s`."""
         latency_us = int(latency_s * 1e6)
         if latency_us >= 100_000:
             latency_us -= latency_us % 100
@@ -144,7 +144,7 @@ def _figures(tallies: Iterable[_Entry], seconds: float) -> dict[str, Any]:
 
 
 def percentiles_ms(latencies_us: Mapping[int, int], percentiles: Iterable[float]) -> list[float]:
-    """For each percentile, in rising order, the latency that so many percent of the operations did not exceed."""
+    """Return the latency at each of the `percentiles`, which must be in ascending order."""
     found = []
     ordered = iter(sorted(latencies_us.items()))
     total, passed, latency_us = sum(latencies_us.values()), 0, 0

@@ -28,7 +28,7 @@ FIGURES: Final = ("ops_per_s", "p50_ms", "p99_ms", "p999_ms", "success")
 
 
 class Figures(msgspec.Struct):
-    """Of one kind of operation, or of all."""
+    """Throughput and latency of one kind of operation, or of all kinds."""
 
     ops_per_s: int
     p50_ms: float
@@ -70,7 +70,7 @@ class Phase(msgspec.Struct):
     recorded: Measurements
 
     def latencies_us(self) -> Counter[int]:
-        """Of all its operations. Raises `ValueError` if a histogram is damaged."""
+        """Return the latencies of all operations in the phase. Raises `ValueError` if a histogram is damaged."""
         return sum((histograms.decode(kind.histogram) for kind in self.recorded.kinds.values()), Counter())
 
 
@@ -82,12 +82,12 @@ class Results(msgspec.Struct):
     phases: list[Phase]
 
     def conditions(self) -> dict[str, Any]:
-        """What two runs should have in common if their figures are to be compared."""
+        """Return the conditions that must match for two runs to be comparable."""
         machine = {name: self.host.get(name) for name in ("cpu", "cpus")}
         return {"version": self.quorate, **machine, **self.options, **self.bucket}
 
     def reports(self) -> dict[str, Report]:
-        """By the name of the phase. The second phase "a" is called "a (2)"."""
+        """Return the reports by phase name. A second phase "a" is called "a (2)"."""
         found, seen = {}, Counter[str]()
         for phase in self.phases:
             name = phase.report.phase

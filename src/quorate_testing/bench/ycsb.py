@@ -51,7 +51,7 @@ class NotApplicable(msgspec.Struct):
     applicable: bool = False
 
     def add(self, other: NotApplicable) -> None:
-        """All processes report the same."""
+        """Do nothing, because all processes report the same result."""
 
 
 class WrongRecord(QuorateError):

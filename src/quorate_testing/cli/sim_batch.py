@@ -1,6 +1,6 @@
-"""Many simulated runs: progress while they go on, failures as they come, and what they amount to.
+"""Runs many seeds, and prints progress, each failure and a summary.
 
-An interrupt ends the batch soon, with the summary of what has run.
+An interrupt ends the batch, and prints the summary of the finished runs.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from quorate_testing.sim.runner.coverage import EXPECTED, LONG_BATCH_RUNS
 from quorate_testing.sim.runner.summary import Count, Summary, versions
 
 SEEDS_SHOWN = 10
-"""Of those that were idle."""
+"""The summary lists at most this many idle seeds."""
 
 Judged = Iterator[tuple[Outcome, Difference | None]]
 
@@ -37,7 +37,7 @@ Judged = Iterator[tuple[Outcome, Difference | None]]
 def simulate(
     first: int, runs: int, options: SimOptions, jobs: int, *, twice: bool, as_json: bool, report: Path | None
 ) -> int:
-    """Run `runs` seeds from `first` on, and tell what came of it; returns the exit code."""
+    """Run `runs` seeds, starting at `first`, and print the results. Returns the exit code."""
     started_s = time.monotonic()
     seeds = range(first, first + runs)
     own = versions(importlib.metadata.version("quorate"))
@@ -146,7 +146,7 @@ def _show(summary: Summary) -> None:
 
 
 def _show_pairs(summary: Summary) -> None:
-    """A triangle with one cell for each pair of features."""
+    """Print a triangular table with one cell for each pair of features."""
     counts = {name: count.times for name, count in summary.pairs.items()}
     judged = ", ".join(f"{count.times:,} {what}" for what, count in sorted(summary.reached.items()))
     click.echo(judged)
@@ -160,7 +160,7 @@ def _show_pairs(summary: Summary) -> None:
 
 
 def _show_doubts(summary: Summary) -> None:
-    """What passed, and yet proves less than it seems to."""
+    """Warn about idle runs and unreached states, which make a passing batch weaker evidence."""
     for idle in summary.idle[:SEEDS_SHOWN]:
         click.secho(f"seed {idle.seed} shows nothing: {idle.reason}", fg="yellow")
     if summary.idle_runs > SEEDS_SHOWN:

@@ -1,7 +1,7 @@
 """`quorate sim`: deterministic simulation of whole clusters, many seeds at a time.
 
-A failing seed is reported at once with the command that replays it. Progress goes to stderr, results to stdout.
-What a batch prints is in `sim_batch.py`, how one run is told in `sim_single_run.py`.
+A failing seed is reported immediately, with the command that replays it. Progress goes to stderr, results to stdout.
+`sim_batch.py` prints batches, and `sim_single_run.py` prints single runs.
 """
 
 from __future__ import annotations
@@ -173,7 +173,7 @@ def sim_command(
     _check_features(options)
     first = secrets.randbelow(SEEDS_RANGE) if seed is None else seed
     if options.mutant:
-        run_upon_sources()  # A planted bug replaces functions, and those of an extension cannot be replaced.
+        run_upon_sources()  # A planted bug replaces functions, which is impossible in compiled modules.
     if shrink:
         return shrink_and_tell(first, options, jobs, shrink_runs, about, only)
     if trace:
@@ -191,7 +191,7 @@ def _check_modes(
     report: Path | None,
     restricted: bool,
 ) -> None:
-    """Refuse options of which one would be ignored."""
+    """Refuse combinations of options in which one would be ignored."""
     if trace and runs != 1:
         raise click.UsageError("--trace prints the transcript of one run; leave --runs out")
     if shrink and (seed is None or runs != 1):

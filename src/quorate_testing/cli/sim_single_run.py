@@ -1,4 +1,4 @@
-"""One simulated run for a person: its verdict, its transcript, and the search for a smaller one that fails as well."""
+"""Prints one simulated run: its verdict, its transcript, or the smallest run that fails in the same way."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from quorate_testing.sim.runner.workers import Workers
 
 VIOLATIONS_SHOWN = 5
 LINES_SHOWN = 200
-"""Of the transcript of the smallest run, before the first violation."""
+"""Number of transcript lines to print before the first violation of the smallest run."""
 LINES_AFTER = 20
 
 
 def show_outcome(outcome: Outcome, options: SimOptions) -> None:
-    """The verdict on one run; if it failed, with what was violated and how to see it again."""
+    """Print the verdict of one run. A failure includes its violations and the command that replays it."""
     verdict = click.style("ok", fg="green") if outcome.ok else click.style("FAILED", fg="red", bold=True)
     click.echo(f"seed {outcome.seed}: {verdict}  trace {outcome.trace_hash}  durability {outcome.durability}")
     for violation in outcome.violations[:VIOLATIONS_SHOWN]:
@@ -40,14 +40,14 @@ def show_outcome(outcome: Outcome, options: SimOptions) -> None:
 
 
 def tell(seed: int, options: SimOptions, about: str, only: tuple[str, ...]) -> int:
-    """The transcript of one run, as it goes; returns the exit code."""
+    """Run one seed and print its transcript. Returns the exit code."""
     outcome = run_with_transcript(seed, options, click.echo, about, only)
     show_outcome(outcome, options)
     return OK if outcome.ok else ERROR
 
 
 def shrink_and_tell(seed: int, options: SimOptions, jobs: int, runs_max: int, about: str, only: tuple[str, ...]) -> int:
-    """Find the smallest run that fails as this one does, and tell how it ends; returns the exit code."""
+    """Find the smallest run that fails the same check, and print its end. Returns the exit code."""
     outcome = run(seed, options)
     if outcome.ok:
         click.echo(f"seed {seed} passes; there is nothing to make smaller", err=True)
@@ -63,7 +63,7 @@ def shrink_and_tell(seed: int, options: SimOptions, jobs: int, runs_max: int, ab
 
 
 def _tell_where_it_fails(seed: int, options: SimOptions, about: str, only: tuple[str, ...]) -> None:
-    """What happened before the first violation, and a little of what came after."""
+    """Print the events before the first violation, and a few after it."""
     before: deque[str] = deque(maxlen=LINES_SHOWN)
     after: list[str] = []
     told = 0

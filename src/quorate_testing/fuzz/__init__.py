@@ -1,5 +1,4 @@
-"""Fuzzers of all ports: what strangers, clients and peers may send, at a rate that only a server in the same process
-can take.
+"""Fuzzers for the client, HTTP and peer ports. The server runs in the fuzzer's process, for speed.
 
-    python -m quorate_testing.fuzz peer --messages 1000000 --seed 7
+python -m quorate_testing.fuzz peer --messages 1000000 --seed 7
 """

@@ -38,22 +38,22 @@ PORTS: Final[dict[str, Callable[[int, Faults], Any]]] = {
 """`login` is the client port before a client has logged in, `resp` after it. `lua` and `dynamodb` also have caps on
 time and memory."""
 COSTS: Final = {"lua": 100, "dynamodb": 100}
-"""One of their messages counts as so many in a run of all fuzzers."""
+"""When all fuzzers run, one message of these slow fuzzers counts as this many."""
 MESSAGES_DEFAULT: Final = 10_000
 MESSAGES_MAX: Final = 1_000_000_000
 
 
 class Report(msgspec.Struct):
-    """What came of one port."""
+    """The result of fuzzing one port."""
 
     port: str
     seed: int
     messages: int
     refused: int
-    """Messages, or connections that were closed for them."""
+    """Number of messages that were refused, or that closed their connection."""
     seconds: float
     memory_mib: int
-    """The most that the process has taken since it began."""
+    """Peak memory of the process."""
     faults: list[Fault]
 
 
@@ -70,7 +70,7 @@ def fuzz(port: str, messages: int, seed: int) -> Report:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run what the command line names; returns the exit code."""
+    """Run the fuzzers named on the command line. Returns the exit code."""
     parser = argparse.ArgumentParser(prog="python -m quorate_testing.fuzz", description="Fuzz the ports of a node.")
     parser.add_argument("port", choices=[*PORTS, ALL], help="which port; login: the client port before login")
     parser.add_argument("--messages", type=int, default=MESSAGES_DEFAULT, help="how many (default: %(default)s)")

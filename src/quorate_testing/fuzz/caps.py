@@ -12,7 +12,7 @@ from quorate_testing.fuzz.findings import Faults
 
 
 class Caps:
-    """Reports a fault beyond either cap. As a `Scheduler`, it notices where a real loop would begin an iteration."""
+    """Reports a finding if either cap is exceeded. It acts as a `Scheduler` to detect each iteration of the loop."""
 
     def __init__(self, faults: Faults, scheduler: Scheduler, iteration_ms: int, growth_mib: int) -> None:
         self._faults = faults
@@ -31,7 +31,7 @@ class Caps:
         return int(self.monotonic_ms())
 
     def begin(self) -> None:
-        """The fuzzer's own work until now does not count."""
+        """Restart the measurement, to exclude the fuzzer's own work."""
         self._began_ms = self.monotonic_ms()
 
     def end_iteration(self) -> None:

@@ -1,6 +1,6 @@
-"""A few production nodes on a simulated network, disk and clock, for messages that no node would send.
+"""A few production nodes on a simulated network, disk and clock, as a target for malformed messages.
 
-What `sim.cluster` has beside that, to judge honest histories, would take hostile records for broken promises.
+The simulator's own cluster is not used, because its observers would report the fuzzer's records as violations.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ from quorate_testing.sim.network.network import Network
 PARTITIONS: Final = 32
 WHOLE_LIMIT_MS: Final = 60_000
 CALL_LIMIT_MS: Final = 20_000
-"""A request that fails is repeated for so long: nodes may still be getting over what they were told."""
+"""A failed request is retried for this long, because nodes may still be recovering from the fuzzer's messages."""
 HINTS_LIMIT_MS: Final = 60_000
 STEP_MS: Final = 50.0
 HINTED_KEYS: Final = 12
 
 
 class Machine:
-    """What outlives a node's process."""
+    """The disk and clock of a node, which outlive its process."""
 
     def __init__(self, number: int, loop: VirtualLoop, streams: Streams) -> None:
         self.own = make_member(number)
@@ -55,7 +55,7 @@ class Machine:
 
 
 class World:
-    """Nodes 1 to `size`, and what may be asked of them whatever they were sent."""
+    """Nodes 1 to `size`, and the checks that they must pass after any input."""
 
     def __init__(self, seed: int, faults: Faults, size: int = 4) -> None:
         self.faults = faults
@@ -73,7 +73,7 @@ class World:
         self._keys = 0
 
     def start(self, number: int) -> None:
-        """Start a process on what the disk holds."""
+        """Start a node's process on its existing disk."""
         machine = self.machines[number]
         machine.starts += 1
         process = machine.process = Process(self.loop)
@@ -118,17 +118,17 @@ class World:
                 self.faults.raised(error)
 
     def wait_until(self, holds: Callable[[], bool], limit_ms: float) -> bool:
-        """Let time pass until `holds`; false if it does not within the limit."""
+        """Advance time until `holds()` is true. Returns False if the limit passes first."""
         for _ in range(int(limit_ms / STEP_MS)):
             if holds():
                 return True
             self.advance(STEP_MS)
         return holds()
 
-    # --- what must be so, whatever was sent ---
+    # --- checks that must pass after any input ---
 
     def whole(self) -> bool:
-        """Do all nodes serve, and use each other?"""
+        """True if all nodes serve requests and consider each other usable."""
         for number, machine in self.machines.items():
             node = machine.node
             if node is None or node.read_only_mode.reason or not node.serves:
@@ -138,7 +138,7 @@ class World:
         return True
 
     def check(self, restarted: Sequence[int]) -> None:
-        """All nodes serve, hints go home, and these nodes come back from their disks. What does not is a fault."""
+        """Check that all nodes serve, all hints are delivered, and the `restarted` nodes recover from their disks."""
         self.faults.context = f"check at {self.loop.now_us / 1e6:.1f} s"
         self._expect_service("after hostile messages")
         for number in restarted:
@@ -153,7 +153,7 @@ class World:
                 self.faults.add(f"hints stay where they are: {self.hints()}")
 
     def hints(self) -> dict[int, dict[int, int]]:
-        """Holder → home → how many hints."""
+        """Return the number of hints, by the node that holds them and the replica that they are for."""
         nodes = {number: machine.node for number, machine in self.machines.items()}
         return {
             number: {home: count.hints for home, count in node.storage.hints.by_replica.items()}
@@ -176,7 +176,7 @@ class World:
                 self.faults.add(f"a get {when} gives {_shown(found)}")
 
     def _write(self, number: int) -> bytes:
-        """Put a key that nobody has used, through this node; returns it."""
+        """Put a new key through this node, and return the key."""
         self._keys += 1
         key = b"checked-%d" % self._keys
         found = self._asked(lambda reply: self.node(number).put(PutRequest(b"b", key, key), reply))
@@ -185,7 +185,7 @@ class World:
         return key
 
     def _asked(self, ask: Callable[[Callable[[Any], None]], None]) -> Any:
-        """The answer, or the last failure if there is none but those."""
+        """Retry a request until it succeeds. Returns the reply, or the last failure."""
         answers: list[Any] = []
         ends_us = self.loop.now_us + CALL_LIMIT_MS * 1000
         while self.loop.now_us < ends_us:

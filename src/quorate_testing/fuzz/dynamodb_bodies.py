@@ -80,7 +80,7 @@ CREATE: Final = (
 
 
 class DynamoDbBodies:
-    """One seed's stream."""
+    """Generates and sends the DynamoDB requests of one seed."""
 
     def __init__(self, seed: int, faults: Faults) -> None:
         self._faults = faults
@@ -95,7 +95,7 @@ class DynamoDbBodies:
         self.sent = self.refused = 0
 
     def run(self, messages: int) -> None:
-        """Send so many requests. Each must succeed, or get a 400."""
+        """Send `messages` requests. Each must succeed, or get a 400."""
         if self._status("CreateTable", CREATE) != 200:
             self._faults.add("the table was not created")
         for _ in range(messages):
@@ -108,7 +108,7 @@ class DynamoDbBodies:
                 self._faults.add(f"{operation} gets the status {status}")
 
     def _status(self, operation: str, body: bytes) -> int:
-        """0: there was no reply."""
+        """Send a request and return its HTTP status, or 0 if there was no reply."""
         replies: list[service.Reply] = []
         call = Call(Session(self._database), self._catalog)
         self._caps.begin()

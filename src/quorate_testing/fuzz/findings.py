@@ -1,4 +1,4 @@
-"""What a fuzzer has found: errors that the program did not mean to raise, and promises that it did not keep."""
+"""The findings of a fuzzer: unexpected exceptions and failed checks."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ FRAMES_SHOWN = 4
 
 
 class Fault(msgspec.Struct):
-    """One kind of fault. Two are of one kind if the same lines of code have raised them."""
+    """One kind of finding. Exceptions from the same lines of code count as one kind."""
 
     kind: str
     count: int = 0
     examples: list[str] = []
-    """What was sent, or done, when it showed first."""
+    """The inputs or actions that first caused this finding."""
 
 
 class Faults:
-    """All kinds that were found, in the order in which they came."""
+    """All kinds of findings, in the order of their discovery."""
 
     def __init__(self) -> None:
         self.found: dict[str, Fault] = {}
         self.context = ""
-        """What is being sent or done right now."""
+        """Describes the current input or action."""
         self.expected: frozenset[str] = frozenset()
-        """What errors say that the fuzzer itself brings about."""
+        """Messages of errors that the fuzzer causes on purpose."""
 
     def add(self, kind: str) -> None:
         fault = self.found.setdefault(kind, Fault(kind, 0, []))
@@ -39,7 +39,7 @@ class Faults:
             fault.examples.append(self.context)
 
     def raised(self, error: BaseException) -> None:
-        """An exception came out where none may."""
+        """Record an unexpected exception."""
         if str(error) in self.expected:
             return
         frames = [frame for frame in traceback.extract_tb(error.__traceback__) if "quorate/" in frame.filename]
@@ -48,7 +48,7 @@ class Faults:
 
     @contextmanager
     def watching_logs(self) -> Iterator[None]:
-        """Whatever the program logs with an exception is a fault; all else is quiet."""
+        """Record each logged exception as a finding, and suppress all other log output."""
         handler, logger = _Handler(self), logging.getLogger("quorate")
         before = (logger.level, logger.propagate)
         logger.addHandler(handler)

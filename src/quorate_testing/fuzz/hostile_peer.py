@@ -1,12 +1,11 @@
-"""Hostile messages between nodes, after the handshake: well-typed, and wrong in every way that a type allows.
+"""Fuzzes the peer port after the handshake, with messages that have valid types and invalid contents.
 
-The sender has the identity of a member, which goes on to behave beside it. Half of the messages are made from the types
-(`typed_values`), with numbers, keys and records that mean something to the receiver; the others are messages that the
-nodes have sent each other, with a field or two changed. Some are bytes of a frame with an error in them.
+The fuzzer sends as a member that also keeps running normally. Half of the messages are generated from their types
+(`typed_values`), using the receiver's real numbers, keys and records. The others are real messages with one or two
+fields changed. A few frames have corrupt bytes.
 
-A message may be refused, which costs its sender the connection, or do what such a message does. It must not make
-anything raise, and `World.check` says what has to work afterwards. What a member may do in good order is no fault: it
-may write, delete and decide on rings like any other.
+A node may refuse a message and close the connection, or carry it out. It must not raise an exception, and must pass
+`World.check` afterwards. Writes, deletes and ring decisions are not findings, because any member may make them.
 """
 
 from __future__ import annotations
@@ -29,31 +28,31 @@ from quorate_testing.fuzz.typed_values import TypedValues
 from quorate_testing.sim.base.random_streams import Streams
 
 SEEN_MAX: Final = 400
-"""Honest messages that are remembered, to be changed and sent again."""
+"""Number of real messages that are kept, to be modified and sent again."""
 CHECK_INTERVAL: Final = 25_000
 """Messages between two checks."""
 LIFE_CHECKS: Final = 4
-"""Checks after which a new cluster is made."""
+"""The cluster is replaced after this many checks."""
 RESET: Final = 0.02
-"""How often a refused message costs the connection, as each does in production: here that takes most of the time."""
+"""Share of refused messages that close the connection. Production always closes it, but reconnecting is slow."""
 CONTEXT_MESSAGES: Final = 6
 
 IMPERSONATED: Final = frozenset({"a record's digest does not match its bytes"})
-"""What an honest node finds in the answer to a read that was sent in its name, with the number of one of its own."""
+"""Errors that a node reports when it gets the reply to a read that the fuzzer sent with its request id."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _plain: Final = msgspec.msgpack.Decoder().decode
 
 
 def message_kinds() -> dict[int, inspect.StructType]:
-    """Tag → type, of all messages between nodes."""
+    """Return the types of all peer messages, by tag."""
     union = inspect.type_info(CODEC.union)
     assert isinstance(union, inspect.UnionType)
     return {kind.tag: kind for kind in union.types if isinstance(kind, inspect.StructType) and type(kind.tag) is int}
 
 
 class HostilePeer:
-    """One seed's stream of messages, over as many clusters as it takes."""
+    """Generates and sends the peer messages of one seed, replacing the cluster periodically."""
 
     def __init__(self, seed: int, faults: Faults) -> None:
         self._seed = seed
@@ -67,7 +66,7 @@ class HostilePeer:
         self._begin_life()
 
     def _begin_life(self) -> None:
-        """A new cluster."""
+        """Create a new cluster."""
         self._lives += 1
         self._checks = 0
         self._seen: deque[list[Any]] = deque(maxlen=SEEN_MAX)
@@ -79,7 +78,7 @@ class HostilePeer:
         self.world.check([])
 
     def run(self, messages: int) -> None:
-        """Send so many, and check in between and at the end."""
+        """Send `messages` messages. Check the cluster periodically and at the end."""
         for number in range(1, messages + 1):
             if number % 10 == 0:
                 self._work()
@@ -103,7 +102,7 @@ class HostilePeer:
             self._meant.asked.setdefault(source, deque(maxlen=16)).append(plain[1])
 
     def _work(self) -> None:
-        """What a client does meanwhile: so there is something to answer, and to disturb."""
+        """Send a client request, so that the fuzzer's messages meet requests in progress."""
         node = self.world.machines[1 + self._rng.below(len(self.world.machines))].node
         if node is None:
             return
@@ -140,7 +139,7 @@ class HostilePeer:
         self._deliver(victim, frame)
 
     def _deliver(self, victim: Any, frame: bytes) -> None:
-        """As `adapters.transport.connection` does."""
+        """Deliver a frame in the same way as `adapters.transport.connection`."""
         try:
             for decoded in CODEC.decode(frame):
                 victim.on_message(self._meant.source, decoded, 0.1)
@@ -155,7 +154,7 @@ class HostilePeer:
         return self._values.message(self._rng.choice(list(self._kinds.values())))
 
     def _changed(self) -> list[Any]:
-        """An honest message with one or two other values."""
+        """Return a real message with one or two fields changed."""
         message = list(self._rng.choice(self._seen))
         kind = self._kinds[message[0]]
         for _ in range(1 + self._rng.below(2)):

@@ -1,4 +1,4 @@
-"""Requests and near-requests on the HTTP port, to a node of a simulated cluster."""
+"""Sends valid and malformed requests to the HTTP port of a simulated node."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from quorate_testing.sim.base.random_streams import Streams
 CONNECTION_REQUESTS: Final = 30
 HEALTH_INTERVAL: Final = 5_000
 TURNS_MAX: Final = 40
-"""Of the loop, for one request."""
+"""Maximum iterations of the loop for one request."""
 HOST: Final = b"127.0.0.1:7400"
 
 SEGMENTS: Final = (
@@ -89,7 +89,7 @@ BODIES: Final = (
 
 
 class HttpPort:
-    """One seed's stream."""
+    """Generates and sends the HTTP requests of one seed."""
 
     def __init__(self, seed: int, faults: Faults) -> None:
         self._faults = faults
@@ -99,7 +99,7 @@ class HttpPort:
         self.sent = self.refused = 0
 
     def run(self, messages: int) -> None:
-        """Send so many requests or fragments, and see that others are served."""
+        """Send `messages` requests or fragments, and check that other clients are still served."""
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(self._run(messages))
 
@@ -137,7 +137,7 @@ class HttpPort:
         return socket
 
     async def _exchange(self, socket: Socket, data: bytes) -> bytes:
-        """Send bytes, and let the loop turn until there is an answer, or none is to be expected."""
+        """Send bytes, and run the loop until a reply arrives or none can be expected."""
         try:
             socket.feed(data)
         except Exception as error:
@@ -177,7 +177,7 @@ class HttpPort:
         return data
 
     async def _expect_service(self, server: HttpServer) -> None:
-        """Another client writes and reads."""
+        """Check that another client can write and read."""
         self._faults.context = f"another client, after {self.sent} messages"
         socket = self._connect(server)
         value = b"%d" % self.sent

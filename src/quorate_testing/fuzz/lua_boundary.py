@@ -147,7 +147,7 @@ class _Commands:
 
 
 class LuaBoundary:
-    """One seed's stream."""
+    """Generates and runs the scripts of one seed."""
 
     def __init__(self, seed: int, faults: Faults) -> None:
         self._faults = faults
@@ -159,7 +159,7 @@ class LuaBoundary:
         self.sent = self.refused = 0
 
     def run(self, messages: int) -> None:
-        """Compile and run so many scripts."""
+        """Compile and run `messages` scripts."""
         for _ in range(messages):
             body, arguments = self._script().encode(), self._arguments()
             self._faults.context = f"{body[len(PRELUDE) :][:400]!r} with {len(arguments)} arguments"
@@ -183,7 +183,7 @@ class LuaBoundary:
         return self._sandbox.run(function, invocation, commands.reply_to)
 
     def _size(self, bits: int) -> int:
-        """Mostly small."""
+        """Return a random size, usually a small one."""
         return int(2 ** (bits * self._rng.uniform(0, 1) ** 2))
 
     def _script(self) -> str:

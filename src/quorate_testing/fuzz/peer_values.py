@@ -1,5 +1,5 @@
-"""Values for the fields of messages between nodes that mean something to the node that gets them: its keys, the numbers
-of its requests, its rings, records with its own actors. And values that nearly do."""
+"""Generates plausible field values for peer messages: the receiver's own keys, request ids, rings and records, and
+slightly wrong versions of them."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ _plain: Final = msgspec.msgpack.Decoder().decode
 
 
 BELIEVED: Final = ("stamp", "stamps", "state")
-"""Fields in which a member says what was collected without the receiver. It believes any possible value, and looks for
-old copies before it serves the partition again, which takes minutes: so here they are impossible, or say nothing."""
+"""Fields that report which tombstones were collected in the receiver's absence. Any valid value makes the receiver scan
+for old copies, which takes minutes. So the fuzzer sends only invalid or empty values in them."""
 
 
 class PeerValues:
@@ -36,7 +36,7 @@ class PeerValues:
         self.rng = rng
         self.victim = self.source = 1
         self.asked: dict[int, deque[int]] = {}
-        """Member → the numbers of the last requests that it has sent."""
+        """The ids of the latest requests that each member has sent."""
 
     def named(self, name: str) -> Any:
         """A value for the field `name`, or `NOTHING`."""
@@ -140,7 +140,7 @@ class PeerValues:
         return self.rng.choice([make_actor(node.ports.number, epoch), 1, 2**64 - 1])
 
     def of_body(self) -> bytes:
-        """A record: mostly one that a node could have, with odd numbers."""
+        """Return an encoded record, usually a valid one with unusual numbers."""
         if self.rng.chance(0.05):
             return self.rng.choice([b"", b"\x92\x80\x90", b"\xc0", b"{}", b"\x92\x81\x01\x01\x90", bytes(100)])
         counters = [1, 1, 65, 2**62, 2**63 - 64, 2**63 - 1]
@@ -167,7 +167,7 @@ class PeerValues:
     # --- rings ---
 
     def of_ring(self) -> list[Any]:
-        """A ring that changes nothing, or that cannot be one."""
+        """Return a ring that either changes nothing or is invalid."""
         value = self.world.node(self.victim).rings.chain.ring
         plain = _plain(_encode(value))
         choice = self.rng.below(20)
@@ -188,11 +188,11 @@ class PeerValues:
         return to_value(msgspec.structs.replace(metadata, ring=ring), value.forced)
 
     def _spoilt(self, value: RingValue) -> bytes:
-        """The body of `value` with one thing wrong; the body itself if that happens to make another good ring."""
+        """Return the body of `value` with one error. If the result is a valid ring, return the original body."""
         try:
             document = _plain(value.body)
         except ValueError:
-            return value.body  # One with an error in a part that nodes pass over was decided.
+            return value.body  # The cluster has decided a ring with an error in a part that nodes ignore.
         ring = document["ring"]
         ring[self.rng.choice(["version", "owners", "members", "cluster_id", "last_number", "departed"])] = (
             self.rng.choice([0, -1, [], [9], "x", None, 2**63])
@@ -220,7 +220,7 @@ class PeerValues:
         return self.rng.choice([None, [self.of_ballot(), self.of_ring()]])
 
     def of_states(self) -> Sequence[bytes]:
-        """Gossip about members, changed."""
+        """Return modified gossip about members."""
         found = []
         for _ in range(self.rng.below(3)):
             state = self.world.node(self.victim).ring_service.gossip._gossip.own

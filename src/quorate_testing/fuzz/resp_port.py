@@ -1,4 +1,4 @@
-"""Commands and near-commands on the client port, before and after login, to a node of a simulated cluster."""
+"""Sends valid and malformed commands to the client port of a simulated node, before and after login."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from quorate_testing.sim.base.random_streams import Streams
 
 PASSWORD: Final = "correct horse"
 CONNECTION_COMMANDS: Final = 40
-"""A connection is given up after about so many."""
+"""A connection is replaced after about this many commands."""
 NODES: Final = 4
-"""One more than there are replicas: so much of what a client sends goes on to other nodes."""
+"""One more than the number of replicas, so that many commands are forwarded."""
 HEALTH_INTERVAL: Final = 5_000
-"""Commands between two looks whether the server still serves."""
+"""Number of commands between two health checks."""
 
 WORDS: Final = (
     *(
@@ -85,7 +85,7 @@ SHAPES: Final = tuple(
         ),
     )
 )
-"""Commands that get as far as other nodes, each with some words to be filled in."""
+"""Templates of commands that reach other nodes."""
 FRAGMENTS: Final = (
     *(b"*", b"$", b"\r\n", b"*3\r\n", b"$5\r\n", b"$-1\r\n", b"*-1\r\n", b"*1000000000\r\n", b"$99999999999\r\n"),
     *(
@@ -101,12 +101,12 @@ FRAGMENTS: Final = (
 
 
 def command(arguments: list[bytes]) -> bytes:
-    """A command as a client sends it."""
+    """Encode a command as a client would."""
     return b"*%d\r\n" % len(arguments) + b"".join(b"$%d\r\n%b\r\n" % (len(part), part) for part in arguments)
 
 
 class RespPort:
-    """One seed's stream; `authenticated`: after login."""
+    """Generates and sends the commands of one seed. If `authenticated`, it logs in first."""
 
     def __init__(self, seed: int, faults: Faults, authenticated: bool) -> None:
         self._faults = faults
@@ -122,7 +122,7 @@ class RespPort:
         self.sent = self.refused = 0
 
     def run(self, messages: int) -> None:
-        """Send so many commands or fragments, and see that others are served."""
+        """Send `messages` commands or fragments, and check that other clients are still served."""
         for number in range(1, messages + 1):
             if self._socket.settle() or self._rng.chance(1 / CONNECTION_COMMANDS):
                 self.refused += self._socket.closed
@@ -174,7 +174,7 @@ class RespPort:
         return command([name, *words])
 
     def _expect_service(self) -> None:
-        """Another client logs in, writes and reads."""
+        """Check that another client can log in, write and read."""
         self._faults.context = f"another client, after {self.sent} messages"
         socket = Socket()
         socket.connect(self._server.connect())

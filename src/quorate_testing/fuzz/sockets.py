@@ -1,4 +1,4 @@
-"""The loop's side of a connection, for servers that are fed by hand."""
+"""A fake asyncio transport, for feeding bytes to a server without a network."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import asyncio
 from typing import Any, Final
 
 ANSWER_BYTES_MAX: Final = 1 << 20
-"""What is kept of the answers until somebody takes them."""
+"""Maximum size of the buffered replies."""
 
 
 class Socket(asyncio.Transport):
-    """Takes what is written at once, and tells the protocol when it was closed."""
+    """Buffers everything that the server writes, and reports a close to the protocol."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -26,24 +26,24 @@ class Socket(asyncio.Transport):
         protocol.connection_made(self)
 
     def feed(self, data: bytes) -> None:
-        """Bytes from the client. Nothing arrives on a closed connection, or on one that is not read."""
+        """Deliver bytes from the client, unless the connection is closed or reading is paused."""
         if not self.closed and self.reading:
             self.protocol.data_received(data)
 
     def take(self) -> bytes:
-        """What was written since the last call, or its beginning."""
+        """Return the bytes written since the last call, truncated to `ANSWER_BYTES_MAX`."""
         taken = bytes(self.written)
         self.written.clear()
         return taken
 
     def settle(self) -> bool:
-        """Tell the protocol of a close, as the loop does in a later turn. True if the connection is over."""
+        """Report a pending close to the protocol, as the event loop would. Returns True if the connection has ended."""
         if self.closed and not self._told:
             self._told = True
             self.protocol.connection_lost(None)
         return self.closed
 
-    # What protocols call.
+    # The transport methods that protocols call.
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return ("127.0.0.1", 50_000) if name == "peername" else default

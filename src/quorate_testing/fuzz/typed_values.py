@@ -1,5 +1,4 @@
-"""Values of msgspec types, as the plain lists and numbers that travel: within their ranges, most often at the ends, and
-now and then beyond them."""
+"""Generates wire values for msgspec types. Most are at the ends of their range, and a few are outside it."""
 
 from __future__ import annotations
 
@@ -11,35 +10,35 @@ from msgspec import inspect
 from quorate_testing.sim.base.random_streams import SeededRng
 
 BEYOND: Final = 0.02
-"""How often a value lies outside of its range, or has another type."""
+"""Share of values that are out of range, or have the wrong type."""
 NAMED: Final = 0.75
-"""How often a field has a value that means something where it has one."""
+"""Share of fields that get a plausible value, if one is available for their name."""
 INT_MIN, INT_MAX = -(2**63), 2**64 - 1
 LENGTH_MAX: Final = 40
 LONG: Final = 0.01
-"""How often something is as long as it may be."""
+"""Share of values that have the maximum length."""
 LONG_MAX: Final = 70_000
 NOTHING: Final = object()
 
 Named = Callable[[str], Any]
-"""A value that makes sense for a field of this name, or `NOTHING`."""
+"""Returns a plausible value for a field name, or `NOTHING`."""
 
 
 class TypedValues:
-    """See the module; `named` knows what fields are about."""
+    """Generates values from types. `named` supplies plausible values for known field names."""
 
     def __init__(self, rng: SeededRng, named: Named, certain: Container[str] = ()) -> None:
-        """`certain`: fields that never have any other value than that."""
+        """The fields listed in `certain` always get their value from `named`."""
         self._rng = rng
         self._named = named
         self._certain = certain
 
     def message(self, kind: inspect.StructType) -> list[Any]:
-        """One message of this type."""
+        """Return a message of this type."""
         return [kind.tag, *(self.field(kind, place) for place in range(len(kind.fields)))]
 
     def field(self, kind: inspect.StructType, place: int) -> Any:
-        """A value for one of its fields."""
+        """Return a value for one field of a message."""
         field = kind.fields[place]
         if field.name in self._certain or self._rng.chance(NAMED):
             value = self._named(field.name)
@@ -48,7 +47,7 @@ class TypedValues:
         return self.of(field.type)
 
     def of(self, kind: inspect.Type) -> Any:
-        """A value of this type, or nearly."""
+        """Return a value of this type, or occasionally an invalid one."""
         if self._rng.chance(BEYOND):
             return self._rng.choice([None, -1, 0, INT_MAX, b"", "", [], {}, b"\xff" * 9, [[]], True, 1.5])
         match kind:
@@ -79,7 +78,7 @@ class TypedValues:
                 return None
 
     def _key(self, kind: inspect.Type) -> Any:
-        """As `of`, and hashable."""
+        """Like `of`, but the value is hashable."""
         value = self.of(kind)
         return 0 if isinstance(value, list | dict) else value
 

@@ -1,1 +1,1 @@
-"""The simulator: whole clusters of production nodes on virtual time, and the checkers of what they did."""
+"""The simulator: it runs whole clusters of production nodes on virtual time, and checks their behaviour."""

@@ -1,10 +1,14 @@
-"""One run: boot, faults under load, healing, convergence, checks. Its seed and its options are all that it depends on.
+"""Runs one simulation, which depends only on its seed and its options.
 
-The phases on virtual time: nodes start and connect; clients and faults run; the faults stop and everything is started
-again; in half of the seeds clients go on for a while, in the others they stop with the faults, so that nothing but
-handoff and repair brings replicas together; all hints go home by themselves; replicas become equal by
-themselves, without any read; every key is read from all its replicas (r=n, which repairs those behind) until the
-replicas agree or the rounds are used up; then the checkers judge.
+The storage workload has these phases, in virtual time:
+
+- Nodes start and connect.
+- Clients and faults run.
+- The faults end, and all nodes restart. In half of the seeds, clients continue for a while. In the others they stop, so
+  only handoff and repair make the replicas converge.
+- Hints are delivered and replicas converge, without any read.
+- Every key is read with r=n until its replicas agree, or the rounds run out.
+- The checks inspect the history.
 """
 
 from __future__ import annotations
@@ -56,38 +60,38 @@ __all__ = ["Outcome", "SimOptions", "Simulation", "run"]
 
 BOOT_LIMIT_MS = 10_000
 SETTING_LIMIT_MS = 15_000
-"""Within this time, a healthy cluster sets a bucket: a plan takes some round trips between regions."""
+"""Time limit for a healthy cluster to change a bucket. A plan takes a few round trips between regions."""
 HEAL_LIMIT_MS = 25_000
 HANDOFF_LIMIT_MS = 15_000
-"""Within this time after the cluster is whole, all hints are home."""
+"""Time limit for delivering all hints, once the cluster is healthy."""
 TREES_LIMIT_MS = 5_000
-"""Within this time after the cluster is whole, all hash trees are ready."""
+"""Time limit for all hash trees to be ready, once the cluster is healthy."""
 BOOTSTRAP_LIMIT_MS = 90_000
-"""Within this time after all hints are home, every node serves all that it replicates."""
+"""Time limit for every node to serve all its partitions, once all hints are delivered."""
 VOTES_LIMIT_MS = 60_000
-"""Within this time after that, all replicas of keys without conflicts vote."""
+"""Time limit for all replicas of `conflicts=none` keys to vote again, once they have bootstrapped."""
 REPAIR_LIMIT_MS = 90_000
-"""Within this time after all hints are home, replicas are equal without any read."""
+"""Time limit for replicas to converge without reads, once all hints are delivered."""
 DRAIN_MS = 2_500
-"""Until nothing is under way any more; what was sent to other regions and got lost is a hint later."""
+"""Time for all requests in flight to end, and for lost writes to other regions to become hints."""
 SWEEPS_MAX = 6
 SWEEP_MS = 1_500
 VIOLATIONS_MAX = 50
 PLAN_LIMIT_MS = 180_000
-"""Within this time after the faults have stopped, the plan under way has come to its end."""
+"""Time limit for the current plan to finish, once the faults have stopped."""
 RING_LIMIT_MS = 20_000
-"""Within this time after the cluster is whole, all go by the newest ring."""
+"""Time limit for all nodes to adopt the newest ring, once the cluster is healthy."""
 DEPARTURE_LIMIT_MS = 60_000
-"""Within this time after a plan, who was removed has ended."""
+"""Time limit for removed nodes to exit, once their plan has finished."""
 CLEAR_LIMIT_MS = 60_000
-"""Within this time after all replicas are equal, nobody holds what it does not keep."""
+"""Time limit for nodes to delete the records that they no longer replicate, once replicas have converged."""
 STEP_MS = 50
 COLLECTION_LIMIT_MS = 120_000
 REPAIR_STEP_MS = 500
 
 
 def run(seed: int, options: SimOptions | None = None, transcript: Callable[[str], None] | None = None) -> Outcome:
-    """Simulate one cluster; `transcript` takes a line for each event. Never raises for what a node does."""
+    """Simulate one cluster. `transcript` receives a line for each event. A node's exception becomes a violation."""
     options = options or SimOptions()
     with quiet_logs(), planted(options.mutant):
         return simulation_of(seed, options, transcript).run()
@@ -107,7 +111,7 @@ def simulation_of(
 
 @contextmanager
 def quiet_logs() -> Iterator[None]:
-    """What nodes would log of faults that are meant to happen is nobody's concern."""
+    """Suppress the nodes' log messages, which would only report the injected faults."""
     logger = logging.getLogger("quorate")
     level, logger.level = logger.level, logging.CRITICAL + 1
     try:
@@ -117,7 +121,7 @@ def quiet_logs() -> Iterator[None]:
 
 
 class Simulation:
-    """The parts of one run, put together from its seed."""
+    """One run of the storage workload, built from its seed."""
 
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
         self.seed, self.options = seed, options
@@ -135,7 +139,7 @@ class Simulation:
         self.tuning = Tuning(self.cluster, self.faults, streams, choices.register_clients > 0)
         self.changing = MEMBERSHIP in self.faults.enabled
         self.planning = self.changing or PROPERTIES in self.faults.enabled
-        """May there be plans?"""
+        """True if the run may have plans."""
         self.judge = Judge(self.cluster, self.workload, self.changes, self.observer, choices, self.changing)
         if availability is not None:
             self.faults.processes.on_victim = lambda number: setattr(availability, "victim", number)
@@ -183,7 +187,7 @@ class Simulation:
         )
 
     def _make_hooks(self) -> None:
-        """What is judged while it happens."""
+        """Install the checks that run during the simulation."""
         cluster, choices = self.cluster, self.choices
         one_kept = (*choices.last_write_wins, BUCKET_CHANGING)
         cluster.graves.last_write_wins = lambda key: bucket_of_storage_key(key) in one_kept
@@ -196,7 +200,7 @@ class Simulation:
         self.observer.on_hint_removed = self._on_hint_removed
 
     def _note_regions(self, regions: list[str]) -> None:
-        """A plan has begun or ended: is there a region that was not there before?"""
+        """Record any region that has joined, when a plan begins or ends."""
         cluster, history = self.cluster, self.workload.history
         for region in regions:
             if region not in self._regions:
@@ -230,7 +234,7 @@ class Simulation:
         return self.judge.names()
 
     def found(self) -> list[Violation]:
-        """What has been violated so far."""
+        """Return the violations so far."""
         cluster = self.cluster
         found = self.observer.violations + cluster.graves.violations + cluster.rings.violations
         return (
@@ -243,11 +247,11 @@ class Simulation:
         )
 
     def advance(self, milliseconds: float) -> None:
-        """Let so much virtual time pass."""
+        """Advance virtual time by `milliseconds`."""
         self.loop.run_until(self.loop.now_us + int(milliseconds * 1000))
 
     def wait_until(self, condition: Callable[[], bool], limit_ms: int, step_ms: int = STEP_MS) -> bool:
-        """Let time pass until `condition` holds; False if it does not within the limit."""
+        """Advance time until `condition()` is true. Returns False if the limit passes first."""
         for _ in range(limit_ms // step_ms):
             if condition():
                 return True
@@ -303,7 +307,7 @@ class Simulation:
         self.judge.judge()
 
     def _load(self) -> None:
-        """Clients, operators and faults, and then for a while maybe only clients."""
+        """Run clients, operators and faults. In some seeds, the clients then continue alone for a while."""
         self.workload.start()
         self.faults.start()
         if self.changing:
@@ -318,7 +322,7 @@ class Simulation:
         self.advance(DRAIN_MS + (FAR_TIMEOUT_MS if self.choices.layout.regions else 0))
 
     def _after_changes(self) -> None:
-        """All members go by the newest ring and are where it says, and who was removed has ended."""
+        """Wait until all members use the newest ring and its addresses, and all removed nodes have exited."""
         cluster = self.cluster
 
         def behind() -> list[int]:
@@ -340,7 +344,7 @@ class Simulation:
                 cluster.kill(number)
 
     def _transfers(self) -> object:
-        """What a member says that the plan under way waits for."""
+        """Return a member's report of the transfers that the current plan is waiting for."""
         found: list[object] = []
         for number in self.cluster.awaited():
             machine = self.cluster.machines.get(number)
@@ -381,15 +385,14 @@ class Simulation:
         self.violations += check_copies(metadata)
 
     def _on_ending(self, machine: Machine) -> None:
-        if not machine.broken:  # What it last meant to write is in its trees, and maybe not on its disk.
+        if not machine.broken:  # After a failed write, the trees may include records that the disk lacks.
             self.judge.check_trees(machine, "before its process ended")
 
     def _on_hint_removed(self, member: int, home: int, stored_key: bytes, clock: VersionVector) -> None:
-        """A hint may go when its home durably holds what it said, and not before, or when all others do
-        who keep the key."""
+        """Check that a deleted hint was durable on its target replica, or on all other replicas of the key."""
         targets = self.cluster.rings.targets(home, stored_key, self.cluster.machines[member].own.region)
         if self.cluster.machines[member].gone:
-            # Whoever has left does not wait for homes that are away: those that can be reached take what it keeps.
+            # A node that has left does not wait for unreachable replicas. The reachable ones take its hints.
             targets += [[keeper] for keeper in self.cluster.rings.all_replicas(stored_key)]
         if not any(all(self._hold(target, stored_key, clock) for target in wanted) for wanted in targets):
             message = f"n{member} removed its hint of {stored_key!r} for n{home}, and {targets} do not hold it: {clock}"
@@ -398,16 +401,16 @@ class Simulation:
             self.cluster.copies.redirected.setdefault(stored_key, []).append((home, clock))
 
     def _hold(self, home: int, stored_key: bytes, clock: VersionVector) -> bool:
-        """Does this home durably know all of `clock`, or has it lost its disk after it had?"""
+        """True if this replica durably holds all of `clock`, or has lost its disk since it did."""
         cluster = self.cluster
         if cluster.graves.covers(stored_key, clock):
-            return True  # An old hint, on a disk that was set back.
+            return True  # An old hint, on a disk that was rolled back.
         return cluster.lost_lately(home, stored_key) or cluster.copies.home_knows(home, stored_key, clock)
 
     def _sleep_over(self) -> None:
-        """Let `grace` pass for everything that is dead: with all replicas there and equal, nothing of it stays.
+        """Let `grace` elapse with all replicas present and equal, and check that every tombstone is collected.
 
-        First nearly all of it, when most may not go yet.
+        The first jump stops just short of `grace`, when most tombstones must still be kept.
         """
         self.advance(COLLECT_QUIET_MS)
         grace_ms = self.choices.options_of_nodes.grace_ms
@@ -418,14 +421,14 @@ class Simulation:
             self._violated(Check.TOMBSTONES, f"never collected: {self.judge.dead()}")
 
     def _all_vote(self) -> bool:
-        """On every key without conflicts, each replica?"""
+        """True if every replica of every `conflicts=none` key votes."""
         cluster = self.cluster
         keys = [cluster.locate(*name) for name in self.workload.registers.names]
         nodes = [cluster.machines[number].node for number in cluster.awaited()]
         return all(node is not None and not any(map(node.storage.registers.abstains, keys)) for node in nodes)
 
     def _read_registers(self) -> None:
-        """Read every key of the bucket without conflicts once more: what was acknowledged is still there."""
+        """Read every `conflicts=none` key once more, to check that acknowledged writes survived."""
         registers, loop, numbers = self.workload.registers, self.loop, self.cluster.awaited()
         for index, name in enumerate(registers.names):
             node = self.cluster.machines[numbers[index % len(numbers)]].node
@@ -443,7 +446,7 @@ class Simulation:
         self.advance(SWEEP_MS if registers.names else 0)
 
     def _converge(self) -> None:
-        """Read every key from all replicas, through other nodes each round, until the replicas agree."""
+        """Read every key from all replicas, through different nodes in each round, until the replicas agree."""
         failures: list[str] = []
         for turn in range(SWEEPS_MAX):
             failures = self._sweep(turn)
@@ -454,7 +457,7 @@ class Simulation:
         self.violations += [Violation("heal", f"a read after healing failed: {failure}") for failure in failures]
 
     def _sweep(self, turn: int) -> list[str]:
-        """One round of r=n gets and the time for their repairs; returns what failed."""
+        """Get every key with r=n, and wait for the read repairs. Returns the failures."""
         failures: list[str] = []
         numbers = self.cluster.awaited()
         answered: list[GetResult | Failure] = []

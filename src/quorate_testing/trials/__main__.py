@@ -1,4 +1,4 @@
-"""The command line of the trials: which ones, how long, and what came of them.
+"""The command line of the trials.
 
     python -m quorate_testing.trials kill --cycles 200 --json kill.json
     python -m quorate_testing.trials all --cycles 10
@@ -32,7 +32,7 @@ VIOLATIONS_SHOWN = 10
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run what the command line names; returns the exit code."""
+    """Run the trials named on the command line. Returns the exit code."""
     options = _parse(arguments)
     seed = secrets.randbelow(1 << 32) if options.seed is None else options.seed
     out = Console(highlight=False, soft_wrap=True)
@@ -51,7 +51,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def document_of(report: Report) -> dict[str, object]:
-    """A report as JSON-able facts, without what belongs to this machine."""
+    """Return a report as JSON data, without details of this machine."""
     document: dict[str, object] = msgspec.to_builtins(report)
     del document["folder"]
     return document
@@ -79,7 +79,7 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 @contextmanager
 def _progress(trial: str, cycles: int) -> Iterator[Say]:
-    """A bar on a terminal, nothing elsewhere."""
+    """Show a progress bar if the output is a terminal."""
     console = Console(stderr=True)
     columns = (
         TextColumn(trial),

@@ -1,7 +1,7 @@
-"""Questions to one certain node, for what conducts a trial: its status, its repair, its buckets.
+"""Sends administrative commands to one specific node: status, repair and bucket settings.
 
-Not the client library, which asks whichever node suits it best. Each question has a connection of its own and a bound
-in time, so a node that is stopped costs no more than that.
+The client library is not used, because it chooses the node itself. Each command has its own connection and timeout, so
+a stopped node cannot block a trial.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _READ_BYTES = 64 * KIB
 
 
 async def ask(address: str, password: str, *arguments: str, timeout_s: float = 10.0) -> Any:
-    """The JSON document that the node at `address` ("host:port") answers with; raises `Unavailable` if it does not."""
+    """Send a command to the node at `address` ("host:port"), and return its JSON reply. Raises `Unavailable`."""
     try:
         async with asyncio.timeout(timeout_s):
             return await _ask(address, password, arguments)

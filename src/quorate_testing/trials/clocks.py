@@ -1,11 +1,10 @@
-"""A wall clock that can be set wrong while its node runs.
+"""A wall clock whose offset can be changed while its node runs.
 
-The offset stands in a small file, which the node reads when it starts and again at each SIGUSR1; then it says on stdout
-what it has read, so that whoever changed the clock waits for that and not for a while. The monotonic clock is the
-machine's and is never touched, as on a real machine whose time is set.
+The node reads the offset from a small file at startup and on each SIGUSR1. It then prints the new offset, so the trial
+can wait for that event. The monotonic clock is unchanged, as on a real machine whose time is set.
 
-Rejected: libfaketime (it moves the monotonic clock too, unless told otherwise for each call, and is one more thing to
-install), and time namespaces (they offset monotonic clocks only, and only before a process starts).
+Rejected: libfaketime (it also moves the monotonic clock by default, and must be installed), and time namespaces (they
+offset only monotonic clocks, and only before a process starts).
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ OFFSET_BYTES_MAX = 32
 
 
 class OffsetClock:
-    """The `Clock` port: the machine's clocks, the wall clock off by what `path` says, in milliseconds."""
+    """The `Clock` port, with the wall clock shifted by the milliseconds in the file `path`."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -34,13 +33,13 @@ class OffsetClock:
         return self._system.wall_ms() + self.offset_ms
 
     def read(self) -> None:
-        """Go by what the file says now; no file: by the machine's clock."""
+        """Read the offset from the file. Without a file, the offset is 0."""
         if self._path.exists():
             with self._path.open("rb") as file:
                 self.offset_ms = int(file.read(OFFSET_BYTES_MAX))
 
     def listen(self) -> None:
-        """Read the file again at each SIGUSR1, and say so as an event `clock` on stdout."""
+        """Reread the file on each SIGUSR1, and print a `clock` event."""
 
         def jump(_number: int, _frame: object) -> None:
             self.read()
@@ -50,7 +49,7 @@ class OffsetClock:
 
 
 def set_offset(path: Path, offset_ms: int) -> None:
-    """Write the file in one step, so that no reader finds half of it."""
+    """Write the offset file atomically."""
     draft = path.with_suffix(".draft")
     draft.write_text(str(offset_ms))
     draft.rename(path)

@@ -1,10 +1,10 @@
-"""A cluster of real node processes that a trial may kill, stop and start, and that ends with the trial.
+"""A cluster of real node processes that a trial can kill, stop and start.
 
-Nodes are waited for by the events that they print (`ready`, `peers`, `clock`, `stopped`), never by the clock; every
-wait has a bound, and its error names the node and shows the end of its log.
+The trial waits for the events that nodes print (`ready`, `peers`, `clock`, `stopped`), never for a fixed time. Every
+wait has a timeout, whose error names the node and shows the end of its log.
 
-Invariants: a node has at most one process; `close` leaves none, however the trial ends, and a node whose trial is
-killed is killed by the kernel (`node.die_with_parent`).
+A node has at most one process, and `close` ends them all. If the trial itself is killed, the kernel kills its nodes
+(`node.die_with_parent`).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from quorate.server.network.client_ports import bind
 NODES: Final = 5
 REPLICAS: Final = 3
 PARTITIONS: Final = 64
-"""Few, since a repair of everything looks at each of them."""
+"""A small number, because a full repair visits every partition."""
 NODE_COMMAND: Final = (sys.executable, "-m", "quorate_testing.trials.node")
 BASE_PORTS: Final = range(10_200, 31_000, 300)
 """Below the ports that the kernel gives to outgoing connections."""
@@ -42,7 +42,7 @@ LOG_SHOWN_BYTES: Final = 1_500
 
 
 class TrialError(QuorateError):
-    """The trial itself could not go on: a node did not start, or did not come to rest."""
+    """The trial could not continue: a node did not start, or did not settle."""
 
 
 class RealNode:
@@ -99,7 +99,7 @@ class RealNode:
         await self._wait(lambda: self.ready, "is ready")
 
     async def wait_connected(self, names: frozenset[str]) -> None:
-        """Wait until it serves and is connected with these peers."""
+        """Wait until the node serves and is connected to these peers."""
         await self._wait(lambda: names <= self.connected, f"is connected with {', '.join(sorted(names))}")
 
     async def wait_clock(self, offset_ms: int) -> None:
@@ -121,7 +121,7 @@ class RealNode:
         return await self.wait_ended()
 
     def pause(self) -> None:
-        """SIGSTOP: its connections stay, and nobody answers on them."""
+        """Send SIGSTOP. The node's connections stay open, but it does not respond."""
         self._signal(signal.SIGSTOP)
         self.paused = True
 
@@ -137,7 +137,7 @@ class RealNode:
         return data[-LOG_SHOWN_BYTES:].decode(errors="replace")
 
     async def close(self) -> None:
-        """End it however it stands."""
+        """End the process, whatever its state."""
         if self.running:
             self._signal(signal.SIGKILL)
             await self.wait_ended()
@@ -148,7 +148,7 @@ class RealNode:
             self._process.send_signal(number)
 
     async def wait_ended(self) -> int:
-        """Returns the exit code."""
+        """Wait for the process to exit, and return its exit code."""
         assert self._process is not None and self._reader is not None
         try:
             async with asyncio.timeout(WAIT_S):
@@ -159,7 +159,7 @@ class RealNode:
         return code
 
     async def _read(self, process: asyncio.subprocess.Process) -> None:
-        """Take in what the process prints until it ends."""
+        """Read the process's output until it exits."""
         assert process.stdout is not None
         async for line in process.stdout:
             await self._hear(json.loads(line))
@@ -200,8 +200,8 @@ class RealCluster:
         launcher: Callable[[int], Sequence[str]] = lambda number: (),
         workers: int = 1,
     ) -> None:
-        """`addresses`: number → (host, base port), free ones on loopback by default; `launcher`: number → what stands
-        before the command that starts this node. `workers`: how many nodes share a host's name."""
+        """`addresses` gives each node's (host, base port), and defaults to free ports on loopback. `launcher` gives the
+        prefix of each node's command. `workers` is the number of nodes on each host."""
         self.folder = folder
         self.record = folder / "record"
         self.record.mkdir(parents=True)
@@ -262,7 +262,7 @@ class RealCluster:
         return self._preferences.of(int.from_bytes(stored_key[:2], "big"), REPLICAS).replicas
 
     async def start_all(self) -> None:
-        """Have every node run, serve, and be connected with all others."""
+        """Start every node, and wait until all serve and are connected."""
         down = [node for node in self.nodes.values() if not node.running]
         for node in self.nodes.values():
             if node.paused:

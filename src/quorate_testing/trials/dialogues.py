@@ -1,6 +1,6 @@
 """Runs the dialogues of the transactions workload (`sim/transactions/`) against real nodes, over plain sockets.
 
-It repeats nothing, so each outcome is what one node has answered.
+It never retries, so each outcome is the reply of one node.
 """
 
 from __future__ import annotations
@@ -63,5 +63,5 @@ async def _exchange(
                     parser.feed(data)
                     replies += iter(parser.gets, Ellipsis)
     if len(replies) < len(pipeline):
-        writer.close()  # A late reply must not pass for that of the next request.
+        writer.close()  # A late reply must not be mistaken for that of the next request.
     return replies + [LOST] * (len(pipeline) - len(replies))

@@ -1,7 +1,7 @@
-"""What a trial stands on: the loopback or namespaces, the machine's disk or a small one; and what it could not have.
+"""Sets up the environment of a trial: system commands, network namespaces and small disks.
 
-A trial that needs what this machine or this user does not allow is skipped, with the reason (`Skipped`). Whatever was
-made is taken away again, however the trial ends.
+If this machine or user lacks something that a trial needs, the trial is skipped with the reason (`Skipped`). Everything
+is cleaned up, however the trial ends.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ class Skipped(QuorateError):
 
 
 class CommandFailed(QuorateError):
-    """A program of the system could not do what a trial needs; the message has its own words."""
+    """A system command failed. The message contains its output."""
 
 
 def command(*arguments: str) -> str:
-    """Run a program of the system, and give what it prints; raises `CommandFailed`."""
+    """Run a system command, and return its output. Raises `CommandFailed`."""
     if shutil.which(arguments[0]) is None:
         raise CommandFailed(f"there is no program `{arguments[0]}` on this machine")
     try:
@@ -44,7 +44,7 @@ def command(*arguments: str) -> str:
 
 
 def need(*arguments: str) -> None:
-    """Run a program whose failure says that this machine or user is not fit for a trial; raises `Skipped`."""
+    """Run a system command that the trial depends on. Raises `Skipped` if it fails."""
     try:
         command(*arguments)
     except CommandFailed as error:
@@ -57,14 +57,14 @@ def need_root(what: str) -> None:
 
 
 class SmallDisk:
-    """A file system of its own for one node, small enough to be filled."""
+    """A separate file system for one node, small enough to fill."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self._filler = path / "filler"
 
     def fill(self) -> int:
-        """Write until the disk is full; gives the number of bytes that it took."""
+        """Write until the disk is full. Returns the number of bytes written."""
         written = 0
         file = os.open(self._filler, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         try:
@@ -95,5 +95,5 @@ def small_disk(path: Path) -> Iterator[SmallDisk]:
 
 
 def run_in(namespace: str) -> Sequence[str]:
-    """What stands before a command that is to run in a network namespace; the process keeps its id."""
+    """Return the prefix that runs a command in a network namespace. The process keeps its id."""
     return ("ip", "netns", "exec", namespace)

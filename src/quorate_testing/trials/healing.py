@@ -1,7 +1,7 @@
-"""After the faults: everything runs, hints go home, replicas become equal; then every key is read from all replicas.
+"""Heals a cluster after the faults: starts all nodes, and waits for hints and for convergence.
 
-Only what an operator could use is used: the nodes' status and `KV.REPAIR`, which is what `quorate repair` runs. Each
-wait has a bound, and its error says what is still missing.
+It uses only what an operator could: the nodes' status and `KV.REPAIR`, which `quorate repair` runs. Every wait has a
+timeout, whose error says what is still missing.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ RECONNECT_LIMIT_S: Final = 30.0
 
 
 async def heal(cluster: RealCluster, say: Callable[[str], None]) -> None:
-    """Wait until the cluster is as if nothing had happened; raises `TrialError` if it does not become so."""
+    """Wait until the cluster has fully recovered. Raises `TrialError` if it does not."""
     say("starting what is down")
     await cluster.start_all()
     say("waiting for hints to go home")
@@ -38,7 +38,7 @@ async def heal(cluster: RealCluster, say: Callable[[str], None]) -> None:
 
 
 async def settle(cluster: RealCluster) -> None:
-    """What the last reads have set going comes to its end."""
+    """Wait for the repairs that the final reads have started."""
     await _until(lambda: _hints(cluster), HINTS_LIMIT_S, "hints are left")
     for node in cluster.nodes.values():
         await repair(node, cluster.password)
@@ -50,9 +50,9 @@ async def wait_filled(cluster: RealCluster, node: RealNode) -> None:
 
 
 async def repair(node: RealNode, password: str) -> int:
-    """One pass of anti-entropy by `node`; gives how many records moved. Raises `TrialError` if it is not complete.
+    """Run one pass of anti-entropy on `node`. Returns the number of records moved, or raises `TrialError`.
 
-    Suspicions outlast a fault, and a connection may still be given up after it. Then the pass is repeated.
+    A node may still suspect a peer, or drop a connection, after a fault has ended. The pass is then retried.
     """
     deadline, moved = time.monotonic() + RECONNECT_LIMIT_S, 0
     while True:
@@ -76,7 +76,7 @@ def _is_away(peer: dict[str, Any]) -> bool:
 async def _pass(node: RealNode, password: str) -> dict[str, Any]:
     address = node.member.client_address
     deadline = time.monotonic() + REPAIR_LIMIT_S
-    # A node that is at work answers after a moment, so this loop does not spin.
+    # A busy node delays its reply, so this loop does not spin.
     found: dict[str, Any] = await ask(address, password, "KV.REPAIR", "START")
     while found["state"] in RUNNING:
         if time.monotonic() > deadline:
@@ -86,14 +86,14 @@ async def _pass(node: RealNode, password: str) -> dict[str, Any]:
 
 
 async def report(cluster: RealCluster, about: RealNode, asked: RealNode | None = None) -> dict[str, Any]:
-    """What `about` says of itself to `asked` (itself by default), or why it does not."""
+    """Return the status of node `about` as node `asked` sees it (by default itself), or why there is none."""
     document = await ask((asked or about).member.client_address, cluster.password, "KV.STATUS")
     found: dict[str, Any] = next(member["report"] for member in document["members"] if member["number"] == about.number)
     return found
 
 
 async def _hints(cluster: RealCluster) -> str:
-    """Who keeps hints for whom; empty if nobody does."""
+    """Describe the undelivered hints. Empty if there are none."""
     kept = []
     for node in cluster.nodes.values():
         write_replicas = (await report(cluster, node))["hints"]["homes"]
@@ -106,7 +106,7 @@ async def _unfilled(cluster: RealCluster, node: RealNode) -> int:
 
 
 async def _until(lacking: Callable[[], Any], limit_s: float, what: str) -> None:
-    """Ask again and again until nothing is lacking."""
+    """Poll until `lacking` reports that nothing is missing."""
     deadline = time.monotonic() + limit_s
     while True:
         try:
@@ -117,5 +117,5 @@ async def _until(lacking: Callable[[], Any], limit_s: float, what: str) -> None:
             return
         if time.monotonic() > deadline:
             raise TrialError(f"after {limit_s:g} s {what}: {found}")
-        # The nodes have no event for this; whoever operates them looks again too.
+        # Nodes print no event for this, so an operator would poll too.
         await asyncio.sleep(STATUS_INTERVAL_S)

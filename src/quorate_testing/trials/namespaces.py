@@ -1,4 +1,4 @@
-"""A network of its own for the nodes of a trial: each in a network namespace, joined by a bridge of the root namespace.
+"""Puts each node of a trial in its own network namespace, joined by a bridge in the root namespace.
 
     n1 … n5   each in `quorate-PID-nI`, 198.18.X.I or 198.19.X.I on its `eth0`
     clients   in the root namespace, host 254 of that network, on the bridge
@@ -41,7 +41,7 @@ table inet quorate {
 
 @contextmanager
 def namespaces(count: int, *, delays: bool = True) -> Iterator[Namespaces]:
-    """A network for nodes 1 to `count`, taken away at the end; raises `Skipped` if it cannot be made."""
+    """Create a network for nodes 1 to `count`, and remove it afterwards. Raises `Skipped` if that is not possible."""
     made = Namespaces(count, delays=delays)
     made.open()
     try:
@@ -51,9 +51,9 @@ def namespaces(count: int, *, delays: bool = True) -> Iterator[Namespaces]:
 
 
 class Namespaces:
-    """The namespaces of nodes 1 to `count`; made by `open`, taken away by `close`.
+    """The namespaces of nodes 1 to `count`. `open` creates them, and `close` removes them.
 
-    Unless they shall have no `delays`, `open` needs a running loop.
+    With `delays`, `open` needs a running event loop.
     """
 
     def __init__(self, count: int, *, delays: bool = True) -> None:
@@ -67,10 +67,10 @@ class Namespaces:
         self._switch: Switch | None = None
 
     def open(self) -> None:
-        """Make everything; raises `Skipped` if this machine or user does not allow it, with nothing left behind."""
+        """Create the network. If this machine or user does not allow it, clean up and raise `Skipped`."""
         need_root("making network namespaces")
         try:
-            # These three ask what the machine can; that they succeed and the rest fails would be our mistake.
+            # These three commands probe the machine. If they succeed, any later failure is a bug.
             need("ip", "netns", "add", self.namespace(1))
             need("ip", "link", "add", self._bridge, "type", "bridge")
             need(*self.launcher(1), "nft", "list", "tables")
@@ -80,7 +80,7 @@ class Namespaces:
             raise
 
     def close(self) -> None:
-        """Take everything away that is there. Idempotent."""
+        """Remove all namespaces and devices. Idempotent."""
         if self._switch is not None:
             self._switch.close()
         for number in self._numbers:
@@ -103,7 +103,7 @@ class Namespaces:
         return self._host(number), PORT_BASE
 
     async def cut(self, source: int, target: int) -> None:
-        """Nothing of `source` reaches `target` any more."""
+        """Drop all packets from `source` to `target`."""
         await self._rule(target, f"ip saddr {self._host(source)} counter drop")
 
     async def split(self, side: Sequence[int]) -> None:
@@ -114,13 +114,13 @@ class Namespaces:
             await self._rule(number, f"ip saddr {{ {hosts} }} counter drop")
 
     async def lose(self, target: int, percent: int) -> None:
-        """So many packets of other nodes, chosen by chance, do not reach `target`."""
+        """Drop `percent` of the packets from other nodes to `target`, at random."""
         assert 0 < percent < 100
         nodes = ", ".join(self._host(number) for number in self._numbers)
         await self._rule(target, f"ip saddr {{ {nodes} }} numgen random mod 100 < {percent} counter drop")
 
     async def delay(self, source: int, delay_ms: int) -> None:
-        """What `source` sends takes so much longer."""
+        """Delay every packet from `source` by `delay_ms`."""
         assert self.delays, self.no_delay_because
         if self._switch is not None:
             self._switch.delay(source, delay_ms)
@@ -129,7 +129,7 @@ class Namespaces:
         self._delayed.append(source)
 
     async def heal(self) -> int:
-        """All faults of the network end; gives how many packets they have swallowed."""
+        """End all network faults. Returns the number of packets that they dropped."""
         dropped = 0
         for number in self._numbers:
             rules = await self._inside(number, "nft", "list", "chain", "inet", "quorate", "faults")
@@ -176,7 +176,7 @@ class Namespaces:
         command("ip", "link", "set", outer, "master", bridge, "up")
 
     def _make_switch(self) -> bool:
-        """Have a switch instead of the bridge, under its name; false if there cannot be one."""
+        """Replace the bridge with a user-space switch of the same name. Returns False if that is not possible."""
         switch = Switch()
         try:
             for number in self._numbers:
@@ -194,7 +194,7 @@ class Namespaces:
         return True
 
     def _set_up(self, number: int) -> None:
-        """What is the same however the node's `eth0` came to be."""
+        """Configure a node's `eth0`, whether it belongs to the bridge or the switch."""
         inside = [*self.launcher(number), "ip"]
         command(*inside, "link", "set", "lo", "up")
         command(*inside, "addr", "add", f"{self._host(number)}/{PREFIX_BITS}", "dev", "eth0")

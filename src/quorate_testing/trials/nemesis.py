@@ -1,5 +1,5 @@
-"""The faults, by name. Each is a coroutine that breaks a loaded cluster in cycles, at times drawn from the trial's
-seed, and leaves no fault behind when it returns (`healing.py` starts what is down).
+"""The faults of the trials. Each is a coroutine that disrupts a loaded cluster in cycles, at times drawn from the
+trial's seed. It undoes its fault before it returns, and `healing.py` restarts any node that is down.
 
     kill       kill -9 of one node or two at once, again and again, also while they start
     pause      SIGSTOP of one node or two for a moment or for seconds: connections stay, nobody answers
@@ -44,7 +44,8 @@ LEAP_MS: Final = 3_600_000
 
 
 class Scene:
-    """What a nemesis works on. `faults` counts by kind; `skipped` says which parts were not possible, and why."""
+    """The cluster and load that faults act on. `faults` counts them by kind, and `skipped` lists those that were not
+    possible, with reasons."""
 
     def __init__(
         self,
@@ -71,12 +72,12 @@ class Scene:
         self.faults[fault] = self.faults.get(fault, 0) + 1
 
     def victims(self) -> list[RealNode]:
-        """One node, or two in a third of the cases."""
+        """Choose one node, or two in a third of the cases."""
         numbers = self.rng.sample(list(self.cluster.nodes), 2 if self.rng.chance(1 / 3) else 1)
         return [self.cluster.nodes[number] for number in numbers]
 
     async def load(self, low_s: float, high_s: float) -> None:
-        """Let the clients go on for a while."""
+        """Let the clients run for a random time between `low_s` and `high_s`."""
         await asyncio.sleep(self.rng.uniform(low_s, high_s))
         self.workload.check()
 
@@ -113,7 +114,7 @@ async def pause(scene: Scene) -> None:
         for victim in victims:
             victim.pause()
         scene.count("pause two" if len(victims) > 1 else "pause")
-        # Shorter and longer than the silence after which a connection is given up.
+        # Both shorter and longer than the timeout of a silent connection.
         await scene.load(0.05, 3.0)
         for victim in victims:
             victim.resume()
@@ -149,7 +150,8 @@ async def reboot(scene: Scene) -> None:
 
 
 async def lose_host(scene: Scene) -> None:
-    """The disks stay, because the judge needs them. Its check W finds a write that was acknowledged on one host."""
+    """Cut off a host and then its power. Its disks are kept for the write-quorum check, which finds a write that was
+    acknowledged on only one host."""
     net, hosts = scene.network, scene.cluster.hosts
     assert net is not None, "the trial has namespaces"
     for _ in range(scene.cycles):
@@ -200,7 +202,7 @@ async def network(scene: Scene) -> None:
     dropped = 0
     for cycle in range(scene.cycles):
         await scene.load(0.1, 0.5)
-        # Each kind in turn first, so that a short trial has them all.
+        # Start with each kind in turn, so that a short trial covers them all.
         await (kinds[cycle] if cycle < len(kinds) else scene.rng.choice(kinds))()
         await scene.load(0.3, 3.5)
         dropped += await net.heal()
@@ -266,7 +268,7 @@ async def disk_full(scene: Scene) -> None:
             scene.count("kill on a full disk")
             await _start_on_full_disk(scene, victim)
         else:
-            # What it says of its end is its own matter, as its disk has failed it.
+            # Any exit code is acceptable, because the node's disk has failed.
             await victim.terminate()
         disk.free()
         await victim.start()
@@ -289,7 +291,7 @@ async def _fenced(scene: Scene, victim: RealNode, witness: RealNode) -> None:
 
 
 async def _carry_on(scene: Scene, fault: str) -> None:
-    """Clients get their writes acknowledged by the others."""
+    """Check that the other nodes still acknowledge writes."""
     before, deadline = scene.workload.acknowledged, time.monotonic() + CARRY_ON_LIMIT_S
     while scene.workload.acknowledged < before + CARRY_ON_WRITES:
         if time.monotonic() > deadline:
@@ -301,7 +303,7 @@ async def _carry_on(scene: Scene, fault: str) -> None:
 
 
 async def _start_on_full_disk(scene: Scene, victim: RealNode) -> None:
-    """It may refuse to start, or start fenced; either way nothing that it has is harmed."""
+    """Start the node on a full disk. It may refuse to start or start fenced, but must not damage its data."""
     await victim.start()
     try:
         await victim.wait_ready()

@@ -1,4 +1,4 @@
-"""The node of a trial: the production process, its store watched and its clock one that can be set wrong.
+"""The node process of a trial: the production node, with a recorded store and an adjustable clock.
 
     python -m quorate_testing.trials.node --name n1 --data DIR --cluster FILE --record DIR --clock FILE
 
@@ -21,12 +21,12 @@ from quorate_testing.trials.clocks import OffsetClock
 from quorate_testing.trials.recording import RecordingEngine
 
 JOINING = ("join", "host", "client_listen", "peer_listen")
-"""The further settings of a node that is not in the cluster file."""
+"""The extra settings of a node that is not in the cluster file."""
 
 
 def main(beneath: Callable[[Engine, str], Engine] = lambda engine, name: engine) -> int:
-    """Run the node that the command line names. `beneath` may put something between the engine and what watches it:
-    tests plant damage there, of which the side files know nothing."""
+    """Run the node named on the command line. Tests use `beneath` to wrap the engine below the recorder, and so plant
+    damage that the side files do not show."""
     parser = argparse.ArgumentParser(description="One node of a trial; trials start it.")
     for option in ("name", "data", "cluster", "record", "clock"):
         parser.add_argument(f"--{option}", required=True)

@@ -1,20 +1,18 @@
-"""What a real node hands to its disk, written down beside it, so that it can be judged as a simulated one is.
+"""Records a real node's disk writes in side files, so that the simulator's checks can inspect them.
 
-The checkers need the dots of every write, which the simulator reads off its disks (`sim/observers/observer.py`). Here a
-wrapper stands between the production node and its production engine. Before each batch goes to the engine it is
-appended to a side file, and after the engine has returned a mark is appended. Each append is one `write` to a file that
-the operating system holds, so a killed process loses none of it but perhaps a part of its last one.
+The checks need the dots of every write, which the simulator reads from its disks (`sim/observers/observer.py`). Here a
+wrapper around the production engine appends each batch to a side file before storing it, and a mark afterwards. Each
+append is one `write` call, so a killed process loses at most part of its last entry.
 
 Invariants:
-- a side file holds every change of DATA and HINTS that the engine may hold, in the order in which they were made;
-- between two incarnations of a node it is settled whether the one batch that may have been under way was stored: an
-  engine is asked for it before it takes anything new, and the verdict opens the next incarnation's file. A batch that
-  had its mark and is not there is lost, which is for the judge to say;
-- times are CLOCK_MONOTONIC, which all processes of a machine share, and are taken before the batch is stored. So
-  whatever a node received from another has a later time there than here.
+- A side file has every change of DATA and HINTS that the engine may hold, in order.
+- A new process checks whether its predecessor's last batch was stored, before it writes anything. The answer is the
+  first entry of its own file. A marked batch that is missing counts as lost.
+- Times come from CLOCK_MONOTONIC, which all processes share, and are taken before the batch is stored. So a replicated
+  write has a later time on the receiver than on the sender.
 
-META is left out: no check asks for it. Rejected: reading the nodes' stores from time to time (what is overwritten
-between two looks would never be seen), and RocksDB's own log (its format is not ours, and it is deleted as it goes).
+META is not recorded, because no check needs it. Rejected: polling the stores (it misses overwritten records), and
+RocksDB's own log (its format is private, and it is deleted as it goes).
 """
 
 from __future__ import annotations
@@ -40,40 +38,41 @@ _HEADER: Final = struct.Struct(">IBQ")
 
 
 class Kind(IntEnum):
-    """What an entry of a side file says."""
+    """The type of an entry in a side file."""
 
     BATCH = 1
     """A batch goes to the engine; the body is [(space, key, value or None) …]."""
     DONE = 3
-    """The engine took what the entry before says."""
+    """The engine stored the preceding batch."""
     REFUSED = 4
-    """The engine failed at it: nobody knows whether it is stored."""
+    """The engine failed on the preceding batch, which may or may not be stored."""
     VERDICT = 5
-    """The first of an incarnation: the body says of the latest incarnation before it that changed anything which
-    incarnation that is, and whether its last change is stored."""
+    """The first entry of a process. The body names the last earlier process that wrote anything, and says whether its
+    last batch was stored."""
 
 
 class Change(msgspec.Struct, frozen=True):
-    """A batch on its way to an engine."""
+    """A batch that was passed to the engine."""
 
     time_ns: int
     batch: list[WriteOperation]
 
 
 class Incarnation(msgspec.Struct):
-    """What one incarnation of a node wrote. `finished`: the engine took the last change."""
+    """The writes of one process of a node. `finished` is true if the engine stored the last of them."""
 
     number: int
     changes: list[Change]
     finished: bool
     torn: bool
-    """The file ends within an entry, as a kill may leave it."""
+    """True if the file ends within an entry, as it may after a kill."""
     verdict: tuple[int, bool] | None = None
     """(number of an earlier incarnation, was its last change stored)"""
 
 
 class RecordingEngine:
-    """An `Engine` that writes down what it passes on. `name` is the node's; `folder` must not be on the node's disk."""
+    """An `Engine` that records each batch in a side file. `name` is the node's, and `folder` must be on another
+    disk."""
 
     def __init__(self, engine: Engine, folder: Path, name: str) -> None:
         self._engine = engine
@@ -128,7 +127,7 @@ class RecordingEngine:
 
 
 def holds(engine: Engine, change: Change) -> bool:
-    """Does `engine` hold what `change` was to store? Of an atomic batch everything is there, or nothing."""
+    """True if `engine` holds what `change` wrote. A batch is atomic, so it is stored entirely or not at all."""
     last = {(space, key): value for space, key, value in change.batch}
     return all(engine.get(space, key) == value for (space, key), value in last.items())
 
@@ -143,7 +142,7 @@ def incarnation_numbers(folder: Path, name: str) -> list[int]:
 
 
 def read_incarnation(folder: Path, name: str, number: int) -> Incarnation:
-    """The side file of one incarnation; raises `AssertionError` if anything but its end is not as it was written."""
+    """Read the side file of one process. Raises `AssertionError` if it is damaged anywhere but at its end."""
     incarnation = Incarnation(number, [], finished=True, torn=False)
     for kind, time_ns, body in _entries(incarnation_path(folder, name, number).read_bytes(), incarnation):
         if kind == Kind.VERDICT:

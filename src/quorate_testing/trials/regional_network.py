@@ -73,7 +73,7 @@ class Traffic(NamedTuple):
 
 
 class RegionalNetwork(Namespaces):
-    """Numbers of hosts count through the regions. In each region the last one is for clients."""
+    """A network of several regions. Hosts are numbered across regions, and the last in each region is for clients."""
 
     def __init__(self, delays: Delays, hosts: int) -> None:
         self.delays_ms = delays
@@ -94,7 +94,7 @@ class RegionalNetwork(Namespaces):
         return self.delays_ms.get((one, other)) or self.delays_ms[other, one]
 
     def cut_off(self, region: str) -> None:
-        """No packet leaves or reaches a region any more, until `reconnect`."""
+        """Drop all packets to and from a region, until `reconnect`."""
         command("ip", "link", "set", self._wire(region), "down")
 
     def reconnect(self, region: str) -> None:
@@ -169,7 +169,7 @@ class RegionalNetwork(Namespaces):
         self._line = fork.Process(target=_carry, args=(ours, theirs, wires, delays), daemon=True)
         self._line.start()
         theirs.close()
-        self._ours = ours  # While it is open, the line runs.
+        self._ours = ours  # The switch process runs while this end of the pipe is open.
         if (problem := ours.recv()) is not None:
             raise Skipped(problem)
 
@@ -198,7 +198,7 @@ async def _run_switch(pipe: Connection, wires: list[str], delays: dict[tuple[int
 
 
 async def _closed(pipe: Connection) -> None:
-    """Until the other end is closed."""
+    """Wait until the other end of the pipe is closed."""
     loop = asyncio.get_running_loop()
     closed = loop.create_future()
     loop.add_reader(pipe.fileno(), closed.set_result, None)

@@ -1,8 +1,8 @@
-"""Clients of a bucket without conflicts on a real cluster, whose keys must be linearizable (check "register").
+"""Runs clients of a `conflicts=none` bucket on a real cluster. Its keys must be linearizable (check "register").
 
-They are the simulator's (`sim/storage/register_client.py`), and so is the judgement of their histories. This module
-sends their requests with the client library, which retries by its own policy, and turns the replies into the results
-that the clients expect. Times are µs since the load began, on CLOCK_MONOTONIC.
+The clients and the check come from the simulator (`sim/storage/register_client.py`). This module sends their requests
+through the client library, with its usual retries, and converts the replies. Times are µs since the load began, on
+CLOCK_MONOTONIC.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ from quorate_testing.trials.cluster import RealCluster, TrialError
 from quorate_testing.trials.workload import now_us
 
 CLIENTS: Final = 4
-"""Few, since a search takes the longer, the more operations on a key overlap."""
+"""A small number, because more overlapping operations make the search slower."""
 FINAL_TIMEOUT_MS: Final = 5_000.0
 
 
 class RegisterLoad:
-    """These clients, and what they did and were told."""
+    """The register clients and their history."""
 
     def __init__(self, cluster: RealCluster, streams: Streams, count: Callable[[str], None]) -> None:
         """`count` is called with the kind and outcome of each operation."""
@@ -47,7 +47,7 @@ class RegisterLoad:
         self._cluster = cluster
         self._clients = [RegisterClient(number, self, streams.stream("register", number)) for number in range(CLIENTS)]
         self._calls: list[AsyncCalls] = []
-        """By the client's number."""
+        """One connection pool for each client, indexed by its number."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._failure: BaseException | None = None
         self._began_us = now_us()
@@ -57,7 +57,7 @@ class RegisterLoad:
         return now_us() - self._began_us
 
     async def start(self) -> None:
-        """Make the bucket, and begin; the cluster is whole."""
+        """Create the bucket and start the clients. The cluster must be healthy."""
         cluster = self._cluster
         await ask(cluster.addresses()[0], cluster.password, "KV.BUCKET", BUCKET_REGISTERS.decode(), "conflicts=none")
         for _ in self._clients:
@@ -70,7 +70,7 @@ class RegisterLoad:
             client.think()
 
     async def stop(self) -> None:
-        """Issue nothing new, and wait for what is under way. Raises what ended a client."""
+        """Send no new requests, and wait for those in flight. Raises any exception that ended a client."""
         self.issuing = False
         while self._tasks:
             await asyncio.wait(self._tasks)
@@ -103,7 +103,7 @@ class RegisterLoad:
         self._run(wait())
 
     def any_node(self, client: int, rng: SeededRng) -> int:
-        """0: the library's choice; 1: any node, which forwards the request."""
+        """Return 0 to let the library choose the node, or 1 for a random node that forwards the request."""
         return rng.below(2)
 
     def send(self, client: RegisterClient, node: int, request: GetRequest | PutRequest, entry: None) -> None:
@@ -174,6 +174,6 @@ def _result_of(request: GetRequest | PutRequest, reply: Any) -> GetResult | PutR
 
 
 def _got(reply: list[Any]) -> GetResult:
-    """Without the dots, which a reply does not show."""
+    """Convert a reply to a `GetResult`. It has no dots, because replies do not show them."""
     token, rows = reply
     return GetResult(decode_context(token), [Sibling(0, 0, time_ms << 16, value) for value, _, time_ms, _ in rows])

@@ -1,14 +1,14 @@
-"""The side files of all nodes, merged by time and gone through once more, as if one looked at all disks all the time.
+"""Replays the side files of all nodes in time order, to reconstruct every disk at every moment.
 
-The simulator's `Observer` is told of every change and so learns the dots of all writes; on the way it checks records
-and dots. Three more things are judged here, since here one knows what every disk held at that moment:
+The simulator's `Observer` sees each change, learns the dots of all writes, and checks records and dots. Three more
+checks run here:
 
-W      when a client was told "done", W hosts held the write, as replicas or (unless it was strict) in hints;
-hint   a hint goes only when its home holds what it said;
-store  what an incarnation left behind is what the next one found: a change that the engine took is there after a kill.
+- write-quorum: At an acknowledgement, W hosts held the write. Hints count, unless the write was strict.
+- hint: A hint is deleted only after its target replica holds it.
+- store: A batch that the engine stored is still there after a kill.
 
-A change that was under way when its node was killed counts if it was found afterwards, and else never happened: it was
-not acknowledged to anybody, and its dots may be issued again.
+A batch that was in flight during a kill counts if the next process found it. Otherwise it was never acknowledged, and
+its dots may be issued again.
 """
 
 from __future__ import annotations
@@ -39,9 +39,10 @@ Contents = dict[Space, dict[bytes, bytes]]
 
 
 class Replay:
-    """All disks over the whole trial. `names`: member number → name; `replicas`: storage key → who holds it.
+    """Reconstructs all disks over a whole trial. `names` and `hosts` are by member number, and `replicas` returns the
+    replicas of a storage key.
 
-    `hosts`: member number → host. By default each member has its own.
+    By default, each member has its own host.
     """
 
     def __init__(
@@ -63,13 +64,13 @@ class Replay:
         self.violations: list[Violation] = []
         self.changes = 0
         self.unfinished = 0
-        """Changes that were under way when their node died."""
+        """Number of batches that were in flight when their node died."""
         self.dropped = 0
-        """Those of them that were not stored."""
+        """Number of the `unfinished` batches that were not stored."""
         self._clocks: dict[tuple[bytes, bytes], VersionVector] = {}
 
     def run(self, writes: Sequence[WriteEntry], engines: Mapping[int, Engine]) -> None:
-        """Go through everything. `engines`: the nodes' stores as they are in the end."""
+        """Replay all side files. `engines` are the nodes' final stores."""
         watch = {number: self.observer.of_member(number) for number in self._names}
         acks = sorted(
             ((ack.completed_us, index, ack) for index, write in enumerate(writes) for ack in write.acks),
@@ -106,7 +107,7 @@ class Replay:
                 yield change.time_ns, number, position, change
 
     def _judge_end(self, name: str, incarnation: Incarnation, stored: bool) -> bool:
-        """Does the last change of this incarnation count?"""
+        """True if the last batch of this process counts as stored."""
         if incarnation.finished:
             if not stored:
                 keys = [key for _, key, _ in incarnation.changes[-1].batch]
@@ -133,8 +134,8 @@ class Replay:
                 held[key] = value
 
     def _look_for_second_rounds(self, key: bytes, old: Record | None, new: Record | None) -> None:
-        """What was not replaced in a store's record and is now, while `dot` stands in both, `dot` may have replaced in
-        the second round of its put. (The simulator sees these rounds; side files have records only.)"""
+        """Infer the second rounds of puts, which side files do not show. If a sibling disappears from a record while
+        `dot` stays, the second round of the put `dot` may have replaced it."""
         if old is None or new is None:
             return
         for dot in {sibling.dot for sibling in new.siblings} & {sibling.dot for sibling in old.siblings}:

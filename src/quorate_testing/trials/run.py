@@ -1,13 +1,12 @@
-"""One trial from its beginning to its verdict.
+"""Runs one trial, from setup to verdict.
 
-    make the ground → start the cluster → clients begin → the nemesis works → clients end → heal → read everything
-    from all replicas → stop cleanly → judge the history, the side files and the stores
+The steps are: set up the environment, start the cluster and the clients, inject faults, stop the clients, heal, read
+every key from all replicas, stop cleanly, and check the history, the side files and the stores.
 
-Whatever happens on the way, also Ctrl-C, processes end and the ground is taken away before this returns. A trial that
-found something keeps its folder: the stores, the side files and the logs of the nodes.
+Processes and the environment are always cleaned up, even after Ctrl-C. A trial with violations keeps its folder, with
+the stores, side files and logs.
 
-A seed repeats the choices (who, when, what) and not the run: real processes and a real clock are not repeatable. What
-a trial finds is to be brought into the simulator, where it is.
+A seed repeats a trial's choices, but not its timing. Reproduce a finding in the simulator.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ CYCLES_MAX: Final = 10_000
 
 
 class Options(msgspec.Struct, frozen=True):
-    """What a trial is. `tamper` and `node_command` are for tests, which plant damage that must be found."""
+    """The settings of a trial. Tests use `tamper` and `node_command` to plant damage that the checks must find."""
 
     trial: str
     seed: int = 1
@@ -51,32 +50,33 @@ class Options(msgspec.Struct, frozen=True):
     clients: int = CLIENTS_DEFAULT
     node_command: tuple[str, ...] = NODE_COMMAND
     tamper: Callable[[RealCluster], None] = lambda cluster: None
-    """Called when all nodes have ended, before the judgement."""
+    """Called after all nodes have exited, before the checks."""
 
 
 class Report(msgspec.Struct):
-    """What a trial was and what it found."""
+    """The settings and results of a trial."""
 
     trial: str
     seed: int
     cycles: int = 0
     seconds: float = 0.0
     operations: dict[str, int] = {}
-    """By kind and outcome."""
+    """Number of operations, by kind and outcome."""
     faults: dict[str, int] = {}
     changes: int = 0
-    """Batches that went to the nodes' disks, all of which were looked at."""
+    """Number of batches written to the nodes' disks. All of them were checked."""
     unfinished: int = 0
-    """Batches that were under way when their node died …"""
+    """Number of batches that were in flight when their node died."""
     dropped: int = 0
-    """… and those of them that were not stored."""
+    """Number of the `unfinished` batches that were not stored."""
     registers: dict[str, int] = {}
-    """Keys without conflicts by verdict: whether their histories are linearizable."""
+    """Number of `conflicts=none` keys with each verdict on linearizability."""
     violations: list[Violation] = []
     skipped: list[str] = []
-    """What could not be done here, and why; a trial that was skipped as a whole has no cycles."""
+    """The parts that were not possible on this machine, with reasons. A trial that was skipped entirely has no
+    cycles."""
     folder: str = ""
-    """Where everything is kept, if there is a violation."""
+    """The folder with the stores and logs, if there was a violation."""
 
     @property
     def ok(self) -> bool:
@@ -84,11 +84,11 @@ class Report(msgspec.Struct):
 
 
 Say = Callable[[str, int], None]
-"""Called with what is done now, and how many cycles have ended."""
+"""Reports progress. Called with the current step and the number of finished cycles."""
 
 
 class Ground(msgspec.Struct):
-    """What the cluster stands on."""
+    """The network and disks that a trial's cluster runs on."""
 
     network: Namespaces | None = None
     disk: SmallDisk | None = None
@@ -96,7 +96,7 @@ class Ground(msgspec.Struct):
 
 @contextmanager
 def ground_for(trial: str, folder: Path) -> Iterator[Ground]:
-    """What this trial needs beyond processes; raises `Skipped` if it is not to be had."""
+    """Set up the network and disks that this trial needs. Raises `Skipped` if they are not available."""
     with ExitStack() as stack:
         network = stack.enter_context(namespaces(NODES)) if trial == "network" else None
         if trial == LOST_HOST:
@@ -108,7 +108,7 @@ def ground_for(trial: str, folder: Path) -> Iterator[Ground]:
 
 
 async def run_trial(options: Options, say: Say = lambda what, cycles: None) -> Report:
-    """Run one trial; never raises `Skipped`. Raises `TrialError` if it could not come to a verdict."""
+    """Run one trial. Never raises `Skipped`, but raises `TrialError` if it cannot reach a verdict."""
     report = Report(options.trial, options.seed)
     folder = Path(tempfile.mkdtemp(prefix=f"quorate-trial-{options.trial}-"))
     began = time.monotonic()
@@ -118,7 +118,7 @@ async def run_trial(options: Options, say: Say = lambda what, cycles: None) -> R
     except Skipped as reason:
         report.skipped.append(f"{options.trial}: {reason}")
     except QuorateError as error:
-        # What did not come to rest has not converged, and its folder says why.
+        # A cluster that did not settle has failed to converge. Its folder shows why.
         report.violations.append(Violation("heal", str(error)))
     finally:
         report.seconds = round(time.monotonic() - began, 1)

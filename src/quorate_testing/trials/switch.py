@@ -1,12 +1,11 @@
-"""An Ethernet switch in user space, which can delay what a port sends: for kernels without netem.
+"""An Ethernet switch in user space that can delay frames, for kernels without netem.
 
-Each port is a TAP device, whose other end is read and written here, on the trial's own loop. The switch learns which
-address is behind which port, floods what it does not know, and hands a delayed frame on when its time has come. Frames
-of one port keep their order while its delay stays the same.
+Each port is a TAP device, served on the trial's event loop. The switch learns addresses, floods frames for unknown
+ones, and forwards delayed frames when they are due. A port's frames stay in order while its delay is unchanged.
 
-What waits is bounded, and what exceeds the bound is dropped, as by any switch; TCP mends it. Rejected: queues of the
-packet filter (a library more, and a verdict for every packet also where nothing is delayed), and proxies for each pair
-of nodes (they see connections and not packets, so that cuts and loss would have to be something else there).
+The queue is bounded, and excess frames are dropped, as on any switch. Rejected: packet filter queues (they need another
+library, and slow down every packet), and a proxy for each pair of nodes (proxies see connections, so they cannot drop
+packets).
 """
 
 from __future__ import annotations
@@ -23,10 +22,10 @@ from quorate_testing.trials.ground import CommandFailed
 
 DEVICE: Final = Path("/dev/net/tun")
 WAITING_MAX: Final = 20_000
-"""Delayed frames of all ports together."""
+"""Maximum number of delayed frames on all ports together."""
 FRAME_BYTES_MAX: Final = 2_048
 FRAMES_AT_ONCE: Final = 64
-"""Of one port in one turn of the loop."""
+"""Maximum number of frames to read from one port in one iteration of the loop."""
 NAME_BYTES_MAX: Final = 15
 _TUNSETIFF: Final = 0x400454CA
 _TAP_WITHOUT_HEADER: Final = 0x0002 | 0x1000
@@ -35,19 +34,19 @@ _MULTICAST: Final = 0x01
 
 
 class Switch:
-    """Ports by number. To be used on the running loop."""
+    """A switch with numbered ports. It needs a running event loop."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._files: dict[int, int] = {}
         self._port_of: dict[bytes, int] = {}
         self._delays_s: dict[tuple[int, int], float] = {}
-        """By (source, target)."""
+        """The delay for each (source, target)."""
         self._waiting = 0
         self._closed = False
 
     def add(self, port: int, name: str) -> None:
-        """Make the TAP device `name` and read it from now on; raises `CommandFailed` if that is not possible here."""
+        """Create the TAP device `name` as a port. Raises `CommandFailed` if that is not possible here."""
         self.attach(port, _open_tap(name))
 
     def attach(self, port: int, file: int) -> None:
@@ -57,13 +56,13 @@ class Switch:
         self._loop.add_reader(file, self._readable, port)
 
     def delay(self, port: int, delay_ms: float, target: int | None = None) -> None:
-        """From now on what `port` sends to `target`, or to all others, takes so much longer; 0: not any more."""
+        """Delay frames from `port` to `target`, or to all ports, by `delay_ms`. 0 removes the delay."""
         assert port in self._files
         for other in self._files if target is None else (target,):
             self._delays_s[port, other] = delay_ms / 1000
 
     def close(self) -> None:
-        """Let go of all devices, which then vanish. Idempotent."""
+        """Close all devices, which removes them. Idempotent."""
         self._closed = True
         for file in self._files.values():
             self._loop.remove_reader(file)
@@ -95,7 +94,7 @@ class Switch:
             self._hand_on(target, frame)
 
     def _hand_on(self, target: int, frame: bytes) -> None:
-        # A device whose queue is full loses frames, as one of hardware would.
+        # A device with a full queue drops frames, as real hardware does.
         with suppress(OSError):
             os.write(self._files[target], frame)
 

@@ -34,7 +34,7 @@ from quorate_testing.trials.workload import now_us
 BACKUPS: Final = 4
 CHANGES: Final = ("wipe", "join", "leave")
 FAULTS_IN_CHANGE_MAX: Final = 10
-"""Then the faults wait for the change, which need not end while nodes keep failing."""
+"""After this many faults, the trial waits for the change, which may never finish while nodes keep failing."""
 THINK_MEAN_S: Final = 0.04
 RETRY_S: Final = 0.5
 
@@ -54,7 +54,7 @@ class TransactionTrial:
         self._games = list(dict.fromkeys(self._turns))
         self._issuing = True
         self._backups: list[tuple[Path, int]] = []
-        """Each with the time at which it was begun."""
+        """The folder and start time of each backup."""
         self._leaving: RealNode | None = None
         self.faults = Counter[str]()
 
@@ -122,10 +122,11 @@ class TransactionTrial:
                 await converse(rng.choice(cluster.addresses()), cluster.password, rng.choice(self._turns).turn(rng))
 
     async def _fault(self, network: Namespaces) -> None:
-        """One fault. It may come while a node is still starting after the last."""
+        """Inject one fault. A node may still be restarting from the previous one."""
         rng = self._rng
         await asyncio.sleep(rng.uniform(0.05, 0.5))
-        nodes = [node for node in self._cluster.nodes.values() if node is not self._leaving]  # That one ends by itself.
+        # The node that is leaving exits on its own.
+        nodes = [node for node in self._cluster.nodes.values() if node is not self._leaving]
         starting = [node for node in nodes if not node.ready]
         for node in starting[1:]:
             await node.wait_ready()
@@ -236,7 +237,7 @@ class TransactionTrial:
         return False
 
     async def _quorate(self, *arguments: str) -> tuple[int, str, str]:
-        """(exit code, output, errors) of a command."""
+        """Run a `quorate` command, and return (exit code, stdout, stderr)."""
         cluster = self._cluster
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-m", "quorate.cli.main", *arguments, "--node", self._rng.choice(cluster.addresses())),

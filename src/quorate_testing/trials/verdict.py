@@ -1,16 +1,14 @@
-"""The judgement of a trial: the clients' history, the side files and the stores as the nodes left them.
+"""Checks a finished trial: the clients' history, the side files and the final stores.
 
-The checks are the simulator's (`sim/checks/checkers.py`: D, Z, C, R, F, and dot and record by its observer), and those
-of `replay.py` (W, hint, store). Two things are done here that a simulated run need not do:
+The checks are those of `sim/checks/checkers.py`, the simulator's observer and `replay.py`. A trial needs two extra
+steps:
 
-- an answer of a real node shows values and no dots. A value names its write; of the dots which that has got (several,
-  if it was retried through several coordinators) the answer's context knows at least one, and its time says which. If
-  several are left, the answer is wrong only if it is wrong with each of them;
-- the final records are read from the stores with the production engine, and each store must hold exactly what its side
-  file says (check "store").
+- A real node's reply shows values without dots. A value identifies its write, and the reply's context and timestamp
+  select one of that write's dots. If several dots fit, the reply is wrong only if it is wrong with each.
+- The final records are read with the production engine. Each store must match its side file exactly (check "store").
 
-Rejected: judging by values alone (contexts cover dots, so values do not show what was replaced), and asking the nodes
-for the dots (they would be their own witnesses). A trial's seed repeats its choices but not its timing, so reproduce a
+Rejected: checking values alone (contexts cover dots, so values do not show what was replaced), and asking the nodes for
+their dots (a faulty node could misreport them). A seed repeats a trial's choices but not its timing, so reproduce a
 finding in the simulator.
 """
 
@@ -37,13 +35,13 @@ from quorate_testing.trials.workload import LAST_WRITE_WINS, STRICT, Answer, Wor
 
 REPLICAS: Final = 3
 NEVER_STORED: Final = (0, 1)
-"""The dot of a value that no disk ever showed: overwritten within one turn of its coordinator. No clock covers it."""
+"""The dot of a value that never reached a disk, because its coordinator overwrote it first. No clock covers it."""
 _END: Final = b"\xff" * 8
-"""Above every storage key and every hint's key."""
+"""Sorts after every storage key and every hint's key."""
 
 
 def open_stores(cluster: RealCluster, stack: ExitStack) -> dict[int, Engine]:
-    """The stores of all nodes, which must have ended; closed with `stack`."""
+    """Open the stores of all nodes, which must have exited. `stack` closes them."""
     engines: dict[int, Engine] = {}
     for number, node in cluster.nodes.items():
         directory = DataDirectory.open(node.data)
@@ -55,7 +53,7 @@ def open_stores(cluster: RealCluster, stack: ExitStack) -> dict[int, Engine]:
 
 
 def judge(cluster: RealCluster, workload: Workload) -> tuple[list[Violation], Replay]:
-    """Everything that must not be; the nodes have ended, and the faults before them."""
+    """Run all checks. The faults must have ended, and the nodes must have exited."""
     with ExitStack() as stack:
         engines = open_stores(cluster, stack)
         replay = Replay(cluster.record, cluster.names, cluster.replicas, cluster.hosts)
@@ -80,7 +78,7 @@ def stored_in(engine: Engine, space: Space) -> dict[bytes, bytes]:
 
 
 def check_store(number: int, recorded: Mapping[bytes, bytes], stored: Mapping[bytes, bytes]) -> list[Violation]:
-    """Check "store": a store holds what was written to it, neither less, nor more, nor something else."""
+    """Check that a store holds exactly what its side file recorded."""
     wrong = [key for key in sorted({*recorded, *stored}) if recorded.get(key) != stored.get(key)]
     return [
         Violation(
@@ -102,7 +100,7 @@ def judge_history(
     stores: Mapping[int, Mapping[bytes, bytes]],
     observer: Observer,
 ) -> list[Violation]:
-    """The simulator's checks. `names`: storage key → bucket; `stores`: member → storage key → what it holds."""
+    """Run the simulator's checks. `names` has the bucket of each storage key, and `stores` each member's records."""
     violations: list[Violation] = []
     writes = checkers.by_key(history.writes)
     finals: dict[bytes, Record] = {}
@@ -132,7 +130,7 @@ def _body(number: int, stored_key: bytes, stored: bytes | None) -> bytes | None:
 def make_history(
     cluster: RealCluster, writes: list[WriteEntry], answers: Sequence[Answer], observer: Observer
 ) -> History:
-    """The history as the checkers want it, with the dots of what was answered."""
+    """Convert the trial's operations to a `History`, with the dots of all returned values."""
     by_key = checkers.by_key(writes)
     by_value: dict[tuple[bytes, bytes], WriteEntry] = {
         (write.storage_key, write.value): write for write in writes if not write.delete
@@ -161,7 +159,7 @@ def make_history(
 def candidates_of(
     write: WriteEntry | None, value: bytes, time_ms: int, answer: Answer, observer: Observer
 ) -> list[Sibling]:
-    """The siblings that an answer's row may stand for; never empty."""
+    """Return the siblings that a row of a reply may represent. Never empty."""
     dots = observer.dots_of(write) if write is not None else []
     known = observer.dots.get(write.storage_key, {}) if write is not None else {}
     found = [known[dot] for dot in dots if answer.clock.get(dot[0], 0) >= dot[1] and known[dot].time >> 16 == time_ms]
@@ -174,7 +172,7 @@ def _most_innocent(
     writes: Mapping[bytes, Sequence[WriteEntry]],
     observer: Observer,
 ) -> Sibling:
-    """One with which the answer is right, if there is such."""
+    """Return a candidate that makes the reply correct, if there is one."""
     for candidate in candidates[:-1]:
         alone = ReadEntry(
             read.storage_key, read.r, read.invoked_us, read.completed_us, read.clock, [candidate], wall_ms=read.wall_ms

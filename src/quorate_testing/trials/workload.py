@@ -1,15 +1,14 @@
-"""Clients of a real cluster, and the history of what they did and were told.
+"""Runs clients against a real cluster, and records their history.
 
-They use the client library's own calls, with its retries, and believe its outcomes: done, not done, or unknown.
-About half of the requests go where the library routes them, the others to any node, which forwards them.
-Puts and deletes take the context of the last read or put, an old one, the empty one, or none, which replaces
-everything. Every value is unique, so that a value names its write.
+They use the client library with its retries, and record its outcomes: done, not done, or unknown. The library routes
+about half of the requests. The others go to a random node, which forwards them. Puts and deletes use the latest
+context, an old one, the empty one, or none (which replaces everything). Every value is unique, so it identifies its
+write.
 
-Most requests go to a few hot keys, so that clients meet; the others to many cold ones that little but repair in the
-background ever touches again. After `GENERATION_REQUESTS` requests all keys are new ones: what a checker does with the
-history of one key grows with its square.
+Most requests go to a few hot keys, so clients conflict. The others go to many cold keys, which mostly background repair
+synchronizes. All keys are replaced after `GENERATION_REQUESTS` requests, because checking one key takes quadratic time.
 
-What an answer shows is kept as it came, since its dots are not known before the side files are read (`verdict.py`).
+Replies are stored as received, because their dots are known only from the side files (`verdict.py`).
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ BUCKETS: Final = {
     b"profiles": {"conflicts": "lww"},
     b"ledgers": {"strict": "true"},
 }
-"""Bucket → how it differs from the defaults (n=3, r=2, w=2, siblings, fallbacks allowed)."""
+"""Each bucket's settings that differ from the defaults (n=3, r=2, w=2, siblings, fallbacks allowed)."""
 STRICT: Final = (b"ledgers",)
 LAST_WRITE_WINS: Final = (b"profiles",)
 QUORUM: Final = 2
@@ -55,11 +54,11 @@ READ_SHARE: Final = 0.4
 DELETE_SHARE: Final = 0.12
 TTL_S_MAX: Final = 5
 REQUESTS_MAX: Final = 2_000_000
-"""Of one trial: its history is kept in memory."""
+"""Maximum number of requests in one trial, whose history is kept in memory."""
 
 
 class Answer(msgspec.Struct):
-    """A get that was answered. Times as in `sim.history`, on CLOCK_MONOTONIC."""
+    """A get that was answered. Times are microseconds on CLOCK_MONOTONIC."""
 
     bucket: bytes
     key: bytes
@@ -75,17 +74,17 @@ class Answer(msgspec.Struct):
 
 
 class Workload:
-    """All clients, and what they did."""
+    """All clients and their history."""
 
     def __init__(self, cluster: RealCluster, streams: Streams, clients: int, wall_is_true: bool) -> None:
-        """`wall_is_true`: no node's clock is set wrong, so what has expired by this machine's clock has expired."""
+        """`wall_is_true` means that no node's clock is shifted, so this machine's clock decides what has expired."""
         self.cluster = cluster
         self.wall_is_true = wall_is_true
         self.writes: list[WriteEntry] = []
         self.answers: list[Answer] = []
         self.counts: dict[str, int] = {}
         self.keys: dict[tuple[bytes, bytes], None] = {}
-        """(bucket, key) of all that was ever asked for, in this order."""
+        """(bucket, key) of all requested keys, in the order of first use."""
         self.requests = 0
         self._issuing = False
         self._failure: BaseException | None = None
@@ -93,7 +92,7 @@ class Workload:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def declare_buckets(self) -> None:
-        """Set the buckets' properties; the cluster is whole."""
+        """Set the buckets' properties. The cluster must be healthy."""
         for bucket, properties in BUCKETS.items():
             if properties:
                 changes = [f"{name}={value}" for name, value in properties.items()]
@@ -106,7 +105,7 @@ class Workload:
         self._tasks = [asyncio.create_task(self._run(client)) for client in self._clients]
 
     async def stop(self) -> None:
-        """Issue nothing new, and wait for what is under way. Raises what ended a client."""
+        """Send no new requests, and wait for those in flight. Raises any exception that ended a client."""
         self._issuing = False
         for client in self._clients:
             client.stopped.set()
@@ -128,7 +127,7 @@ class Workload:
 
     @property
     def acknowledged(self) -> int:
-        """Writes that were acknowledged so far."""
+        """Return the number of writes acknowledged so far."""
         return self.counts.get("put ok", 0) + self.counts.get("delete ok", 0)
 
     @property
@@ -136,7 +135,7 @@ class Workload:
         return self.requests // GENERATION_REQUESTS
 
     def check(self) -> None:
-        """Raise what ended a client, if one has ended."""
+        """Raise the exception that ended a client, if any."""
         if self._failure is not None:
             raise self._failure
 
@@ -167,7 +166,7 @@ class Workload:
     def note_answer(
         self, bucket: bytes, key: bytes, r: int, invoked_us: int, reply: list[Any], session: int = 0
     ) -> str:
-        """Keep an answer to KV.GET, to the client `session` if it was one; gives its context."""
+        """Record the reply to KV.GET for the client `session`, and return its context."""
         token, rows = reply
         wall_ms = time.time_ns() // 1_000_000 - (now_us() - invoked_us) // 1000 - 1 if self.wall_is_true else 0
         self.answers.append(
@@ -187,7 +186,7 @@ class Workload:
 
 
 class Client:
-    """One client: a loop of thinking and asking, with a memory for contexts."""
+    """Sends one random request at a time, with pauses in between, and remembers contexts."""
 
     def __init__(self, number: int, workload: Workload, rng: SeededRng) -> None:
         self.stopped = asyncio.Event()
@@ -199,7 +198,7 @@ class Client:
         self._generation = 0
         self._written = 0
         self._operation = commands.OPERATION_ID_MIN + number * 10**12
-        """Its ids count up from here. Unlike a real client's they are not random: no two of a trial are equal."""
+        """The client's operation ids count up from here. They are not random, so no two in a trial are equal."""
 
     async def connect(self) -> None:
         cluster = self._workload.cluster
@@ -211,7 +210,7 @@ class Client:
             await self._calls.close()
 
     async def act(self) -> None:
-        """Think, and make one request."""
+        """Pause, and then send one request."""
         with_patience = asyncio.wait_for(self.stopped.wait(), self._rng.exponential(THINK_MEAN_S))
         try:
             await with_patience

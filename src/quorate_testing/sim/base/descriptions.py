@@ -1,9 +1,9 @@
-"""How a transcript tells of requests, answers and messages: what a person needs to follow one key, and nothing else.
+"""Formats requests, replies and messages for a transcript.
 
-A dot is `n3/417:2`, the second event of an actor of n3, whose epoch ends in 417. A clock is the last dot of each actor
-in braces. A record is its siblings in brackets; `†` is a tombstone. Elements of a typed value follow as `<name@dot>`.
-Times, ids and versions of the ring that every message carries are left out, but for an id's last digits, by which a
-reply is found.
+A dot looks like `n3/417:2`: the second event of an actor of n3 whose epoch ends in 417. A clock lists the last dot of
+each actor in braces. A record lists its siblings in brackets, and `†` marks a tombstone. Elements of a typed value
+follow as `<name@dot>`. Times and ring versions are omitted. Ids are shortened to their last digits, which is enough to
+match a reply to its request.
 """
 
 from __future__ import annotations
@@ -73,11 +73,11 @@ _UNTOLD = frozenset(
         "result",
     }
 )
-"""What is told in another way, or not at all."""
+"""Message fields that are formatted separately, or omitted."""
 
 
 def describe_request(request: GetRequest | PutRequest | KeysRequest | ExpiryRequest) -> str:
-    """What a client asks."""
+    """Describe a client's request."""
     within = f"within {request.timeout_ms} ms"
     if isinstance(request, KeysRequest):
         return f"LIST {_text(request.bucket)}:{_text(request.prefix)}*  {within}"
@@ -102,7 +102,7 @@ def describe_request(request: GetRequest | PutRequest | KeysRequest | ExpiryRequ
 
 
 def describe_result(result: GetResult | PutResult | KeysPage | ExpiryResult | Failure) -> str:
-    """What a client, or a node that forwarded its request, is told."""
+    """Describe the reply to a client, or to a node that forwarded its request."""
     if isinstance(result, GetResult):
         return f"FOUND {describe_siblings(result.siblings)} {describe_clock(result.context.clock)}"
     if isinstance(result, PutResult):
@@ -120,7 +120,7 @@ def describe_result(result: GetResult | PutResult | KeysPage | ExpiryResult | Fa
 
 
 def describe_message(message: PeerMessage) -> str:
-    """One message of a frame: its type, id and key first, then its status and what it carries."""
+    """Describe one message: its type, id and key, then its status and contents."""
     parts: list[str] = [type(message).__name__]
     parts += [f"#{message.id % ID_DIGITS}"] if hasattr(message, "id") else []
     key = getattr(message, "key", None)
@@ -144,13 +144,13 @@ def describe_message(message: PeerMessage) -> str:
 
 
 def describe_key(stored_key: bytes) -> str:
-    """A storage key as bucket:key."""
+    """Format a storage key as bucket:key."""
     _, bucket, key = split_storage_key(stored_key)
     return f"{_text(bucket)}:{_text(key)}"
 
 
 def describe_body(body: bytes) -> str:
-    """A record as it stands in messages."""
+    """Describe an encoded record."""
     try:
         record = decode_register(body)
     except (QuorateError, ValueError):
@@ -184,7 +184,7 @@ def _dot(actor: int, counter: int) -> str:
 
 
 def _ballot(ballot: Ballot) -> str:
-    """As the ring's version, the round, its proposer and the step."""
+    """Format a ballot as its ring version, round, proposer and step."""
     return f"⟨{ballot.ring_version}.{ballot.round} n{member_of(ballot.proposer)} {ballot.step}⟩"
 
 

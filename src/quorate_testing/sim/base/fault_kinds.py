@@ -1,6 +1,6 @@
-"""The names of all kinds of faults, without any of the code behind them: options and commands need only these.
+"""The names of all kinds of faults. Options and commands import these without loading the code that injects them.
 
-Two are changes that operators make while everything else goes wrong: of the membership, and of buckets' properties.
+Two kinds are an operator's changes during other faults: of the membership, and of bucket settings.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ PROPERTIES: Final = "properties"
 REGION_CUT: Final = "region cut"
 REGION_DOWN: Final = "region down"
 OF_REGIONS: Final = (REGION_CUT, REGION_DOWN)
-"""Only where there are several."""
+"""These faults need a cluster with several regions."""
 
 KINDS: Final = (
     "kill",
@@ -67,7 +67,7 @@ KINDS: Final = (
     PROPERTIES,
     *OF_REGIONS,
 )
-"""Those that a run draws from by default."""
+"""The kinds that a run chooses from by default."""
 OF_HOSTS: Final = (BLACKOUT, REBOOT_TWO, SLOW_HOST, LOST_HOST)
 ALL_KINDS: Final = (*KINDS, BAD_BLOCK, FAILOVER, *OF_HOSTS)
 SETS: Final = {"none": (), "default": KINDS, "hosts": OF_HOSTS}
@@ -75,9 +75,9 @@ SETS: Final = {"none": (), "default": KINDS, "hosts": OF_HOSTS}
 
 
 def enabled(kinds: Sequence[str], streams: Streams) -> list[str]:
-    """Which of `kinds` may occur with this seed: about half of them, or the one that was asked for.
+    """Return the kinds that this seed enables: about half of `kinds`, or the only one given.
 
-    Failovers come on top of that choice.
+    Failovers are added after that choice.
     """
     is_single = len([kind for kind in kinds if kind != FAILOVER]) == 1
     return [

@@ -1,8 +1,8 @@
-"""What the clients did and what they were told: the material that the checkers judge.
+"""The history of a run: the clients' requests and their replies, which the checks inspect.
 
-One `WriteEntry` is one write as its user means it; retries with its operation id are the same entry. Its outcome is
-ok if any attempt was acknowledged, failed if every attempt is known not to have been done, and unknown otherwise,
-also while an attempt is still under way.
+One `WriteEntry` is one logical write, including its retries with the same operation id. Its outcome is ok if any
+attempt was acknowledged, and failed if every attempt is known to have had no effect. Otherwise it is unknown, also
+while an attempt is in progress.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from quorate.dynamo.versions.record import TOMBSTONE, Dot, Sibling, VersionVecto
 Outcome = Literal["ok", "failed", "unknown"]
 
 Source = Literal["", "put", "read"]
-"""Where a context came from: from the answer to an own put, or from a read; "": there is none."""
+"""The origin of a context: the reply to the client's own put, or a read. Empty if there is no context."""
 
 OK: Final = "ok"
 FAILED: Final = "failed"
@@ -24,17 +24,17 @@ UNKNOWN: Final = "unknown"
 
 
 MAJORITY: Final = 2
-"""Of three replicas, and of two."""
+"""A majority of three replicas, and also of two."""
 
 
 class Ack(msgspec.Struct):
-    """One acknowledged attempt: the interval (true time) and the clock of the context that came back."""
+    """One acknowledged attempt: its start and end in true time, and the clock of the returned context."""
 
     invoked_us: int
     completed_us: int
     clock: VersionVector
     write_replicas: int = 0
-    """How many replicas held it durably at that moment, whatever was asked for."""
+    """Number of replicas that held the write durably when it was acknowledged, regardless of w."""
 
 
 class WriteEntry(msgspec.Struct):
@@ -46,9 +46,9 @@ class WriteEntry(msgspec.Struct):
     delete: bool = False
     operation: int = 0
     context: VersionVector | None = None
-    """The clock of the context that the client supplied; None: no context, so it replaces everything that is there."""
+    """The clock of the client's context. None if the write has no context, and so replaces all existing values."""
     w: int = 2
-    """0: as the bucket says, whose w changes."""
+    """0 if the write uses the w of a bucket whose settings change."""
     strict: bool = True
     """Only replicas of the key count towards `w`."""
     invoked_us: int = 0
@@ -56,16 +56,16 @@ class WriteEntry(msgspec.Struct):
     attempts_unknown: int = 0
     acks: list[Ack] = []
     session: int = 0
-    """The number of the client that wrote it; 0: of nobody whose session is judged."""
+    """The number of the writing client. 0 if its session guarantees are not checked."""
     context_source: Source = ""
     follows: WriteEntry | None = None
-    """The own put whose answer gave the context."""
+    """The client's earlier put whose reply supplied the context."""
     shown: list[Sibling] = []
-    """What the read had shown whose answer gave the context."""
+    """The siblings returned by the read that supplied the context."""
     region: str = ""
-    """Where it was written."""
+    """The region that took the write."""
     everywhere: bool = False
-    """Its bucket has w=each: when it is acknowledged, a majority of each region has it."""
+    """True if the bucket has w=each, so an acknowledged write is on a majority in every region."""
 
     @property
     def outcome(self) -> Outcome:
@@ -75,11 +75,11 @@ class WriteEntry(msgspec.Struct):
 
 
 class ReadEntry(msgspec.Struct):
-    """A get that was answered. (One that was not says nothing.)"""
+    """A get that was answered. Unanswered gets are not recorded."""
 
     storage_key: bytes
     r: int
-    """0: as the bucket says, whose r changes."""
+    """0 if the read uses the r of a bucket whose settings change."""
     invoked_us: int
     completed_us: int
     clock: VersionVector
@@ -87,15 +87,15 @@ class ReadEntry(msgspec.Struct):
     strict: bool = True
     """Only replicas of the key counted towards `r`."""
     wall_ms: int = 0
-    """What every clock of the cluster said or had passed when the read began; 0: nobody knows, as some jumped."""
+    """The time on the slowest wall clock when the read began. 0 if that is unknown because a clock jumped."""
     session: int = 0
-    """The number of the client that read; 0: of nobody whose session is judged."""
+    """The number of the reading client. 0 if its session guarantees are not checked."""
     region: str = ""
-    """Where it was read."""
+    """The region that served the read."""
 
 
 class ListEntry(msgspec.Struct):
-    """A whole listing of a strict bucket's keys that was answered; `wall_ms` as of a read."""
+    """A complete listing of a strict bucket's keys. `wall_ms` has the same meaning as in `ReadEntry`."""
 
     bucket: bytes
     invoked_us: int
@@ -106,7 +106,7 @@ class ListEntry(msgspec.Struct):
 
 
 class LifetimeEntry(msgspec.Struct):
-    """A change of a key's lifetime that was acknowledged. `changes`: dot → which change of its lifetime this was."""
+    """An acknowledged change of a key's TTL. `changes` has, for each dot, the sequence number of this change."""
 
     storage_key: bytes
     invoked_us: int
@@ -115,10 +115,13 @@ class LifetimeEntry(msgspec.Struct):
 
 
 class History(msgspec.Struct):
-    """Everything of one run. `losses_us`: when a replica legitimately lost writes (a wiped disk, unsynced data);
-    `key_losses_us`: the same for single keys, whose record was damaged there; `unsynced_losses_us`: when a machine lost
-    unsynced batches, whether or not anything acknowledged may have been among them; `wipes_us`: those of `losses_us`
-    that took a whole disk, which is filled anew. All in the order of time."""
+    """All operations of one run, and the times at which faults were allowed to destroy data. Lists are in time order.
+
+    - `losses_us`: a replica lost writes, through a wiped disk or unsynced data.
+    - `key_losses_us`: the record of a single key was damaged.
+    - `unsynced_losses_us`: a machine lost unsynced batches, whether or not they held acknowledged writes.
+    - `wipes_us`: the subset of `losses_us` that wiped a whole disk.
+    """
 
     writes: list[WriteEntry] = []
     reads: list[ReadEntry] = []
@@ -129,19 +132,19 @@ class History(msgspec.Struct):
     wipes_us: list[int] = []
     lifetimes: list[LifetimeEntry] = []
     joined: dict[str, tuple[int, str]] = {}
-    """Region that has joined → (when its plan began, the region that it was filled from)."""
+    """For each region that joined: when its plan began, and the region that it copied its data from."""
 
     def by_region(self) -> list[History]:
-        """The part of each region: what quorums promise, they promise within one. Losses count everywhere.
+        """Split the history by region, because quorum guarantees hold within one region. Losses count in all regions.
 
-        A region that joins begins with what was acknowledged before where it is filled from.
+        A region that joins starts with the writes that its source region had acknowledged.
         """
         regions = dict.fromkeys([write.region for write in self.writes] + [read.region for read in self.reads])
         parts = []
         for region in regions:
             joined_us, source = self.joined.get(region, (-1, ""))
             former = [read for read in self.reads if read.region == region and read.invoked_us < joined_us]
-            if former:  # It had left before.
+            if former:  # The region had left, and joined again.
                 written = [write for write in self.writes if write.region == region and write.invoked_us < joined_us]
                 parts.append(msgspec.structs.replace(self, writes=written, reads=former))
             writes = [
@@ -156,25 +159,25 @@ class History(msgspec.Struct):
         return parts
 
     def lost_since(self, storage_key: bytes, time_us: int) -> bool:
-        """Was anything lost legitimately, of this key or of all, at `time_us` or later?"""
+        """True if a fault was allowed to destroy this key, or all keys, at `time_us` or later."""
         return any(losses and losses[-1] >= time_us for losses in (self.losses_us, self.key_losses_us.get(storage_key)))
 
 
 def _from_elsewhere(write: WriteEntry) -> WriteEntry:
-    """`write` as another region has it, if its bucket has w=each: on a majority, whatever the writer asked for."""
+    """Return a w=each write as other regions see it: stored on a majority, regardless of the writer's w."""
     acks = [msgspec.structs.replace(ack, write_replicas=0) for ack in write.acks]
     return msgspec.structs.replace(write, w=min(write.w, MAJORITY), acks=acks, session=0)
 
 
 class Violation(msgspec.Struct, frozen=True):
-    """One thing that must not be. `check` names the checker: one of the table in `docs/internals/simulator.md`."""
+    """A failed check. `docs/internals/simulator.md` lists the checks, and `check_name` turns `check` into a name."""
 
     check: str
     message: str
 
 
 def same_event(one: Sibling, other: Sibling) -> bool:
-    """Are these copies of one event, whatever has become of its lifetime?"""
+    """True if both siblings are copies of the same event, ignoring changes of its TTL."""
     return one == other or _event(one) == _event(other)
 
 
@@ -184,5 +187,5 @@ def _event(sibling: Sibling) -> tuple[Dot, int, bytes, str, int, int]:
 
 
 def covers(clock: VersionVector, dot: Dot) -> bool:
-    """Does `clock` know of the event `dot`?"""
+    """True if `clock` includes the event `dot`."""
     return clock.get(dot[0], 0) >= dot[1]

@@ -1,4 +1,4 @@
-"""Where the members of a simulated cluster stand: on which hosts, in which zones and regions, and how far apart."""
+"""The placement of a simulated cluster's members on hosts, zones and regions, and the latency between regions."""
 
 from __future__ import annotations
 
@@ -15,16 +15,15 @@ REGIONS: Final = ("eu", "us", "ap")
 
 
 class Layout(msgspec.Struct, frozen=True):
-    """How a cluster's ring is cut, and where its founding members stand."""
+    """The partitions of a cluster's ring, and the placement of its founding members."""
 
     partitions: int = 32
     members_on_host: int = 1
     zones: int = 1
     regions: tuple[int, ...] = ()
-    """How many of the founding members are in each region; empty: there are no regions."""
+    """Number of founding members in each region. Empty if the cluster has no regions."""
     distances_ms: tuple[float, ...] = (0.0, 0.0, 0.0)
-    """How long a frame takes between the first and the second region, the first and the third, the second and the
-    third."""
+    """One-way latency between regions 1 and 2, 1 and 3, and 2 and 3."""
 
     def region_of(self, number: int) -> str:
         """The region of a founding member."""
@@ -32,7 +31,7 @@ class Layout(msgspec.Struct, frozen=True):
         return REGIONS[places[number - 1]] if places else ""
 
     def distance_ms(self, one: str, other: str) -> float:
-        """How long a frame takes at least from one region to another."""
+        """Return the minimum latency from one region to another."""
         if one == other:
             return 0.0
         return self.distances_ms[REGIONS.index(one) + REGIONS.index(other) - 1]
@@ -49,7 +48,7 @@ def make_ring(nodes: int, n: int, layout: Layout) -> Ring:
 
 
 def make_member(number: int, region: str = "") -> Member:
-    """What a member says about itself, on a host of its own."""
+    """Return the description of a member that has a host to itself."""
     return Member(
         number=number,
         id=f"{number:032x}",

@@ -33,7 +33,7 @@ class Timer:
 
 
 class VirtualLoop:
-    """The heap, and the simulated world's own (true) time."""
+    """The queue of all callbacks, and the simulation's true time."""
 
     def __init__(self) -> None:
         self.now_us = 0
@@ -42,15 +42,16 @@ class VirtualLoop:
         self.callbacks_run = 0
 
     def at(self, time_us: int, callback: Callback, process: Process | None = None) -> Timer:
-        """Run `callback` at this moment, which must not be past. `process` None: it is the world's own."""
+        """Run `callback` at `time_us`, which must not be in the past. Without a `process`, it belongs to the
+        simulator."""
         assert time_us >= self.now_us, "the past is over"
         timer = Timer(process, callback)
-        self._sequence += 1  # As `_push`; this is called for everything that ever happens.
+        self._sequence += 1  # Inlines `_push`, because every event passes through here.
         heappush(self._heap, (time_us, self._sequence, timer))
         return timer
 
     def after_ms(self, delay_ms: float, callback: Callback) -> Timer:
-        """Run `callback` of the world's own after this much true time."""
+        """Run a callback of the simulator itself after `delay_ms` of true time."""
         return self.at(self.now_us + int(delay_ms * 1000), callback)
 
     def _push(self, time_us: int, timer: Timer) -> None:
@@ -58,7 +59,7 @@ class VirtualLoop:
         heappush(self._heap, (time_us, self._sequence, timer))
 
     def run_until(self, end_us: int) -> None:
-        """Run everything due up to and including `end_us`, and leave the time there."""
+        """Run every callback that is due by `end_us`, and advance the time to `end_us`."""
         heap = self._heap
         while heap and heap[0][0] <= end_us:
             time_us, sequence, timer = heappop(heap)
@@ -76,7 +77,8 @@ class VirtualLoop:
                     process.fuse -= 1
                     if process.fuse == 0:
                         self.now_us = time_us
-                        heappush(heap, (time_us, sequence, timer))  # It keeps its place if the process is spared.
+                        # The timer keeps its position in case the process survives.
+                        heappush(heap, (time_us, sequence, timer))
                         process.explode()
                         continue
             self.now_us = time_us
@@ -93,21 +95,21 @@ class Process:
     __slots__ = ("_explosion", "_loop", "_rate", "alive", "fuse", "paused_until_us")
 
     def __init__(self, loop: VirtualLoop, rate: float = 1.0) -> None:
-        """`rate`: how many of this machine's milliseconds pass in a true one (the drift of its oscillator)."""
+        """`rate` is the clock drift: the machine's milliseconds per true millisecond."""
         assert 0.5 < rate < 2.0, rate
         self._loop = loop
         self._rate = rate
         self.alive = True
         self.paused_until_us = 0
         self.fuse = 0
-        """So many callbacks from now something happens to this process; 0: nothing will."""
+        """Number of callbacks until a scheduled fault hits this process. 0 if none is scheduled."""
         self._explosion: Callback | None = None
 
     def light_fuse(self, callbacks: int, explosion: Callback) -> None:
-        """Call `explosion` right before the callback of this number, counted from 1, that this process would run.
+        """Call `explosion` just before this process runs its callback number `callbacks`, counted from 1.
 
-        All turns of one moment take no virtual time, so a crash drawn by time never falls between two of them; one
-        drawn by callbacks does.
+        Iterations of the loop take no virtual time. So a crash at a random time never falls between two of them, but a
+        crash after a random number of callbacks does.
         """
         assert callbacks >= 1
         self.fuse, self._explosion = callbacks, explosion
@@ -126,11 +128,11 @@ class Process:
         return self._loop.at(self._loop.now_us + delay_us, callback, self)
 
     def at_true_time(self, time_us: int, callback: Callback) -> Timer:
-        """For the simulated hardware around this process, which goes by the world's time."""
+        """Schedule a callback in true time, for the simulated hardware around this process."""
         return self._loop.at(time_us, callback, self)
 
     def pause(self, until_us: int) -> None:
-        """Run nothing until then, as after SIGSTOP or in a long garbage collection."""
+        """Run no callbacks before `until_us`, as after SIGSTOP or during a long garbage collection."""
         self.paused_until_us = max(self.paused_until_us, until_us)
 
     def kill(self) -> None:

@@ -1,7 +1,7 @@
-"""What a run depends on, and what came of it: the two documents that pass between processes.
+"""The options and the outcome of a run. Both are passed between processes.
 
-A run is a function of its seed and of its `SimOptions`, and of nothing else. What the options leave open, the seed
-chooses (`cluster/swarm.py`).
+A run depends only on its seed and its `SimOptions`. The seed chooses whatever the options leave open
+(`cluster/swarm.py`).
 """
 
 from __future__ import annotations
@@ -19,33 +19,33 @@ ELEMENT_CLIENTS_MAX = 6
 
 
 class SimOptions(msgspec.Struct, frozen=True):
-    """What a run depends on besides its seed."""
+    """The inputs of a run, apart from its seed."""
 
     nodes: int = 0
     """Founding members; 0: the seed chooses."""
     seconds: float = 60.0
-    """Virtual seconds of load, in half of the seeds the last three of them without faults."""
+    """Virtual seconds of load. In half of the seeds, the last three have no faults."""
     clients: int = 0
-    """0: the seed chooses."""
+    """Number of clients. 0: the seed chooses."""
     keys: int = 5
-    """In each of the three buckets, used all the time."""
+    """Number of hot keys in each of the three buckets."""
     durability: Durability | None = None
     """None: the seed chooses."""
     faults: tuple[str, ...] = KINDS
     """Kinds that may occur; the seed chooses among them."""
     cold_keys: int = 40
-    """In each bucket, used seldom."""
+    """Number of rarely used keys in each bucket."""
     cell_clients: int = 0
     """More clients, which use counters, hashes and sets (`storage/element_client.py`). 0: the seed chooses, mostly
     none."""
     register_clients: int = 0
     """More clients, which use a bucket without conflicts (`storage/register_client.py`). 0: none."""
     regions: int = 0
-    """In how many regions the members are. 0: the seed chooses, mostly one."""
+    """Number of regions. 0: the seed chooses, usually one."""
     skipped: tuple[str, ...] = ()
-    """Names of faults, as the transcript shows them (`f12`), that do not happen: how a failing run is made smaller."""
+    """Names of faults to skip, as the transcript shows them (`f12`). Shrinking uses this."""
     mutant: str = ""
-    """A bug that is planted on purpose (`mutants`); "" is the code as it is."""
+    """The name of a bug to plant (see `mutants`). Empty for unmodified code."""
     workload: Literal["storage", "mixed", "transactions", "buckets", "tables"] = "storage"
     """`storage`: plain puts and gets under every fault. `mixed`: all features, judged by the model (`mixed`).
     `transactions`: several keys at once, under every fault (`transactions`). `buckets`: deletes, loads and rollbacks
@@ -61,7 +61,7 @@ class SimOptions(msgspec.Struct, frozen=True):
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """What came of a run. `trace_hash` covers every delivered frame, operation and fault."""
+    """The result of a run. `trace_hash` covers every delivered frame, operation and fault."""
 
     seed: int
     trace_hash: str
@@ -72,11 +72,11 @@ class Outcome(msgspec.Struct, frozen=True):
     faults: dict[str, int]
     violations: list[Violation]
     reached: dict[str, int] = {}
-    """Event → how often nodes, or the simulator, counted it."""
+    """How often the nodes or the simulator counted each event."""
     nodes: int = 0
     """How many members founded the cluster."""
     occurred: list[str] = []
-    """Names of the faults that happened, in their order: what `SimOptions.skipped` can leave out."""
+    """Names of the injected faults, in order. `SimOptions.skipped` accepts these names."""
     pairs: dict[str, int] = {}
     """For each pair of features, the number of keys on which they met. Only in the mixed workload."""
 

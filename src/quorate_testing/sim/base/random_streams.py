@@ -1,11 +1,11 @@
-"""Every random choice of a simulation, derived from one seed and nothing else.
+"""Derives every random choice of a simulation from its seed.
 
-Each subsystem draws from a stream of its own, named by a path such as ("link", 1, 3). A stream's numbers depend on the
-seed and on its path only, so one more draw in the network does not change what the clients or the faults do: a
-failing seed stays comparable while the code is being mended, and a shrunk run resembles the long one.
+Each subsystem draws from its own stream, named by a path such as ("link", 1, 3). A stream depends only on the seed and
+its path, so an extra draw in the network does not change what clients or faults do. A failing seed therefore stays
+comparable while the code is being fixed, and a shrunk run resembles the original.
 
-Rejected: one shared generator (any added draw makes every later choice another one) and `hash()` of names (it differs
-from process to process, so equal seeds would give different traces).
+Rejected: one shared generator (an extra draw changes every later choice), and `hash()` of names (it differs between
+processes, so equal seeds would give different traces).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ Item = TypeVar("Item")
 
 
 class SeededRng:
-    """The `Rng` port on a seeded generator, with the few distributions that the simulator needs besides."""
+    """The `Rng` port on a seeded generator, with a few extra distributions for the simulator."""
 
     __slots__ = ("_generator", "random")
 
@@ -55,7 +55,7 @@ class SeededRng:
 
 
 class Streams:
-    """The tree of streams of one seed."""
+    """Creates the independent random streams of one seed."""
 
     def __init__(self, seed: int) -> None:
         self._seed = seed

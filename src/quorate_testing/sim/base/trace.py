@@ -1,8 +1,8 @@
-"""What happened, as a hash that two processes can compare and, if asked, as a transcript that a person can read.
+"""Records the events of a run as a hash, and optionally as a readable transcript.
 
-The hash takes in every delivered frame with all its bytes, every operation of a client and every fault, each with its
-virtual time. Equal hashes therefore mean equal runs, down to the order of siblings in a record. The transcript costs
-time, so its lines are made by a callable that runs only when somebody reads them.
+The hash covers every delivered frame, client operation and fault, each with its virtual time. So equal hashes mean
+equal runs, down to the order of siblings in a record. Transcript lines are costly to format, so they are formatted only
+on demand.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Callable
 import xxhash
 
 Watch = Callable[[int, int, int, bytes, Callable[[], str]], None]
-"""Called as watch(time in microseconds, actor, kind, content, what renders the line)."""
+"""Called as watch(time in microseconds, actor, kind, content, function that formats the line)."""
 
 _HEADER = struct.Struct("<qii")
 
@@ -24,15 +24,15 @@ class Trace:
     __slots__ = ("_hash", "_write", "events", "watch")
 
     def __init__(self, write: Callable[[str], None] | None = None) -> None:
-        """`write` takes the transcript's lines; None: there is none."""
+        """`write` receives the transcript's lines. None disables the transcript."""
         self._hash = xxhash.xxh3_128()
         self._write = write
         self.events = 0
         self.watch: Watch | None = None
-        """Called like `event`, for whoever wants to choose among the lines (`runner/transcript.py`)."""
+        """Called with the arguments of `event`, to filter the transcript (`runner/transcript.py`)."""
 
     def event(self, time_us: int, actor: int, kind: int, content: bytes, line: Callable[[], str]) -> None:
-        """Something happened at `actor` (a member, or minus the number of a client). `line` renders it."""
+        """Record an event. `actor` is a member's number, or a client's number negated. `line` formats the event."""
         self.events += 1
         self._hash.update(_HEADER.pack(time_us, actor, kind))
         self._hash.update(content)
@@ -42,7 +42,7 @@ class Trace:
             self.watch(time_us, actor, kind, content, line)
 
     def digest(self) -> str:
-        """32 hexadecimal digits over everything so far."""
+        """Return the hash of all events so far, as 32 hexadecimal digits."""
         return self._hash.hexdigest()
 
 

@@ -28,7 +28,7 @@ class Write:
     began_us: float
     acknowledged_us: float = math.inf
     edition: int | None = None
-    """Of a load, which names it."""
+    """The edition that a load writes."""
 
 
 @dataclass

@@ -56,7 +56,7 @@ VIOLATIONS_MAX: Final = 20
 
 
 class BucketSimulation:
-    """The parts of one run, put together from its seed."""
+    """One run of the buckets workload, built from its seed."""
 
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
         self.seed, self.options = seed, options
@@ -89,7 +89,7 @@ class BucketSimulation:
         self._previous: int | None = None
         """The edition that a rollback returns to."""
         self._versions: dict[int, int] = {}
-        """Member → the newest ring that it was seen to use."""
+        """The newest ring version that each member was seen to use."""
         self._returned_us = math.inf
         """When the last order was reported as done."""
         self._requesting = False
@@ -174,7 +174,7 @@ class BucketSimulation:
         self._violations += [Violation("model", text) for text in self._single_keys.check(self._wait)]
 
     def _order(self, step: BucketEpochStep | None, staged: int) -> None:
-        """Have exactly one change decided. None: a delete."""
+        """Make exactly one change to the bucket, and wait until it is decided. A `step` of None deletes the bucket."""
         before, self._returned_us = self._entry(), math.inf
 
         def is_decided() -> bool:
@@ -252,7 +252,7 @@ class BucketSimulation:
     # Faults.
 
     def _minority(self) -> list[int]:
-        """The largest."""
+        """Return the members of a minority that is as large as possible."""
         numbers = sorted(self.cluster.machines)
         return sorted(self._rng.sample(numbers, (len(numbers) - 1) // 2))
 

@@ -21,7 +21,7 @@ OTHER_BUCKETS: Final = 8
 ANSWERED_WITHIN_MS: Final = 250
 """A slower write may overlap the change that is to remove it."""
 FREEING_MS: Final = (5.0, 20.0, 80.0)
-"""A bucket is closed for up to so long, depending on the disks and links."""
+"""The longest time that a bucket stays closed, depending on the disks and links."""
 
 WaitFor = Callable[[Callable[[], bool], str], None]
 """wait(condition, the problem if it never holds)"""
@@ -56,7 +56,7 @@ class SingleKeys:
                 self._write(number, request, [b"1"])
 
     def delete_other_buckets(self, round_: int, wait: WaitFor) -> None:
-        """Each has a key, which must not return when its entry is freed."""
+        """Delete other buckets. Each has a key that must not reappear when the bucket's entry is freed."""
         names = [b"other %d.%d" % (round_, index) for index in range(OTHER_BUCKETS)]
         for name in names:
             self._operator.order(partial(put, PutRequest(name, b"old", b"v")))
@@ -84,7 +84,7 @@ class SingleKeys:
     def _write(self, number: int, request: PutRequest, values: list[bytes]) -> None:
         machine, loop = self._cluster.machines[number], self._cluster.loop
         node, process, began_us = machine.node, machine.process, loop.now_us
-        expected = self._expected  # A reply that comes after the next check counts no more.
+        expected = self._expected  # Ignore a reply that arrives after the next check.
 
         def on_result(result: Any) -> None:
             if isinstance(result, PutResult) and (values or loop.now_us - began_us < 1000 * ANSWERED_WITHIN_MS):
@@ -94,7 +94,7 @@ class SingleKeys:
             process.call_soon(lambda: node.put(request, on_result))
 
     def check(self, wait: WaitFor) -> list[str]:
-        """Read the keys in a healthy cluster, and forget them. Returns what is wrong."""
+        """Read the keys in a healthy cluster, and then stop tracking them. Returns the problems found."""
         nodes = [machine.node for machine in self._cluster.machines.values() if machine.node is not None]
         # An acknowledged write that is still in flight may leave a hint.
         wait(
@@ -130,5 +130,5 @@ def _has_writes_to_send(node: Node) -> bool:
 
 
 def put(request: PutRequest, node: Node, reply: Reply) -> None:
-    """A put as an operator's order."""
+    """Send a put in the form of an operator's order, so that it is retried."""
     node.put(request, lambda result: reply(Admin({}) if isinstance(result, PutResult) else result))

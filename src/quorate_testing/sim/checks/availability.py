@@ -1,8 +1,8 @@
-"""Check A: what must stay available while one node at a time is killed or paused.
+"""The availability check: writes must succeed while one node at a time is killed or paused.
 
-A sloppy put with W=1 is never refused by a node that runs at all; with more fallbacks than victims, one with a larger W
-is not refused either, by a node that no fault is upon (SOSP 2007, §4.6). An unknown outcome is no refusal: the node
-that did the write may be the victim.
+A running node never refuses a sloppy put with W=1. If there are more fallbacks than failed nodes, a healthy node does
+not refuse a larger W either (SOSP 2007, §4.6). An unknown outcome is not a refusal, because the coordinator may be the
+node that failed.
 """
 
 from __future__ import annotations
@@ -14,19 +14,19 @@ from quorate_testing.sim.cluster.cluster import Cluster
 
 
 class Availability:
-    """The judge of one run in which `victim` is set to the only node that a fault is upon."""
+    """Checks availability in a run where `victim` is the only node with a fault."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self.victim = 0
-        """The last victim. The next one comes only when the cluster is whole again."""
+        """The latest victim. The next fault waits until the cluster is healthy again."""
 
     def sound(self, node: int) -> bool:
-        """Is no fault upon `node`, nor one that it has not quite come back from?"""
+        """True if `node` has no fault, and has fully recovered from the last one."""
         return node != self.victim or self._cluster.whole()
 
     def judge(self, node: int, w: int, was_sound: bool, failure: Failure) -> list[Violation]:
-        """The answer to a sloppy put at `node`. `was_sound`: as `sound` said when it was sent."""
+        """Check the failure of a sloppy put at `node`. `was_sound` is the result of `sound` when the put was sent."""
         if failure.kind not in ("unavailable", "overloaded"):
             return []
         enough = len(self._cluster.machines) - 1 >= self._cluster.defaults.n + 1

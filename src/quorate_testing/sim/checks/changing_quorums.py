@@ -1,8 +1,8 @@
-"""The check R for buckets whose n, r and w change: each read knows what was acknowledged before.
+"""The stale-read check for buckets whose n, r and w change: a read must see every earlier acknowledged write.
 
-Every request takes the r or w that the bucket says at that moment, and R+W>N at every moment, so a strict read meets
-every strict write, whatever has changed between them. Excused is what was lost legitimately or collected meanwhile, but
-not by a wiped disk, which must have been filled before it counts.
+Every request uses the bucket's current r or w, and R+W>N holds at all times. So a strict read overlaps every strict
+write, whatever changed in between. Writes that were collected, or lost to a permitted fault, are exempt. A wiped disk
+is no exemption, because it must be refilled before it counts.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from quorate_testing.sim.observers.tombstones import Graves
 
 
 def check_changing_buckets(history: History, observer: Observer, graves: Graves) -> list[Violation]:
-    """Violations of R by requests that left r and w to their bucket."""
+    """Return the stale reads among requests that used their bucket's r and w."""
     acks: dict[bytes, list[tuple[WriteEntry, Ack]]] = {}
     for write in history.writes:
         if write.strict and not write.w:

@@ -1,20 +1,19 @@
-"""The checkers: pure functions from a history, the dots that its writes got, and the final records to violations.
+"""The core checks: pure functions from a history, the dots of its writes and the final records to violations.
 
-D  no acknowledged write is lost: one of its acknowledged dots stands at the end, or some ok or unknown write on the
-   key had a context that covers it; for last-write-wins also: or a later event on the key. Either way the final
-   clock knows it.
-Z  nothing that an acknowledged write replaced is back: no standing dot is covered by that write's context. No read
-   shows what a write that it knows of had replaced, nor a value that had expired by every clock. (And nothing
-   comes back after what replaced it was collected: `observers/tombstones.py`.)
-C  after healing all replicas of a key hold the same bytes, and nobody else holds any.
-R  a strict read that must meet a strict write's replicas (R+W>N) and began after its acknowledgement knows of it.
-   Fallbacks void this (SOSP 2007, §4.6), so where either was sloppy nothing is asked.
-L  a listing of a strict bucket names every key that was put before and that nobody deleted, none that was surely
-   deleted or expired before, and none that nobody wrote.
-F  what was reported as not done is on no disk and in no answer, ever, and no answer holds a value that
-   nobody wrote to that key, or another than was written there under its dot.
+- lost-write: No acknowledged write is lost. Either one of its acknowledged dots survives, or the context of an ok or
+  unknown write covers it, or, with last-write-wins, a later event beat it. The final clock always covers it.
+- resurrection: Nothing that an acknowledged write replaced reappears. No read returns a value together with knowledge
+  of the write that replaced it, or a value that had expired on every clock. (`observers/tombstones.py` checks the same
+  after collection.)
+- convergence: After healing, all replicas of a key hold the same bytes, and no other node holds the key.
+- stale-read: If R+W>N, a strict read sees every strict write that was acknowledged before it began. Sloppy reads and
+  writes are exempt (SOSP 2007, §4.6).
+- listing: A listing of a strict bucket has every key that was put and not deleted. It has no key that was certainly
+  deleted, expired or never written.
+- failed-write: A write that was reported as not done never appears on a disk or in a reply. Every returned value was
+  written to that key under that dot.
 
-What was collected counts as standing for D (`Graves.with_collected`), and need not be known for R.
+Collected siblings count as surviving for lost-write (`Graves.with_collected`), and are exempt from stale-read.
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ from quorate_testing.sim.observers.tombstones import Graves
 
 NOTHING = Record({}, [])
 _NAMED_FOR_MS = REQUEST_TIMEOUT_MAX_MS + CLOCK_SKEW_MAX_MS
-"""A write names what it has read only if that is younger."""
+"""A write records the operation id of a value that it replaces only if the value is younger than this."""
 
 
 def by_key(writes: Sequence[WriteEntry]) -> dict[bytes, list[WriteEntry]]:
@@ -57,10 +56,10 @@ def by_key(writes: Sequence[WriteEntry]) -> dict[bytes, list[WriteEntry]]:
 
 
 def contexts_of(write: WriteEntry, observer: Observer) -> list[VersionVector]:
-    """The clocks that `write` was to replace: what its client had seen, or else what its coordinators had.
+    """Return the clocks that `write` was meant to replace: its client's context, or else its coordinators' state.
 
-    A client that goes on from its own put has seen what that put had replaced, and the put itself. The context that it
-    was given may say more, and must not.
+    A client that continues from its own put has seen that put and what it replaced. The returned context must not cover
+    more than that.
     """
     own: VersionVector = {}
     dots = observer.dots_of(write)
@@ -81,9 +80,9 @@ def check_no_loss(
     w_min: int = 1,
     siblings_since_us: float = math.inf,
 ) -> list[Violation]:
-    """Check D for the writes of one key. Those that were acknowledged with a w below `w_min` may be lost.
+    """Check that no acknowledged write of one key is lost. Writes with a w below `w_min` are exempt.
 
-    `siblings_since_us`: those that began later were not subject to `last_write_wins`.
+    `last_write_wins` does not apply to writes that began after `siblings_since_us`.
     """
     violations = []
     standing = {sibling.dot for sibling in final.siblings}
@@ -94,10 +93,10 @@ def check_no_loss(
                 replaced = join(replaced, context)
     for write in writes:
         beatable = last_write_wins and write.invoked_us <= siblings_since_us
-        # One event of a write stands for all, and who has replaced one has replaced them all.
+        # The events of one write are equivalent: replacing one of them replaces them all.
         accounted = any(dot in standing or covers(replaced, dot) for dot in observer.dots_of(write))
-        # A change of `conflicts` drops a tombstone beside a live sibling, also if it is then aborted
-        # (`values.conversion_rules.settled`). Check Z shows that what the delete has covered stays gone.
+        # A change of `conflicts` drops a tombstone beside a live sibling, even if the change is then aborted
+        # (`values.conversion_rules.settled`). The resurrection check verifies that the deleted values stay deleted.
         accounted |= last_write_wins and not beatable and write.delete and write.context is not None
         for ack in write.acks if write.w >= w_min else []:
             dots = observer.acked_dots(write, ack.clock)
@@ -122,21 +121,21 @@ def check_no_loss(
 
 
 def _may_have_acted(write: WriteEntry, final: Record, observer: Observer) -> bool:
-    """Could `write` have removed something from the final record? Its event would be known there."""
+    """True if `write` may have removed something from the final record, whose clock would then cover it."""
     dots = observer.dots_of(write)
     return not dots or any(covers(final.clock, dot) for dot in dots)
 
 
 def _lost_unseen(acked: VersionVector, final: Record, may_be_unseen: bool) -> bool:
-    """An acknowledged event that no disk ever showed: overwritten or beaten within one turn of its coordinator.
+    """True if an acknowledged event never reached a disk, because it was replaced within one turn of its coordinator.
 
-    That takes another write that saw it there, or last-write-wins; then the final clock still covers it.
+    That needs another write that saw it there, or last-write-wins. The final clock then still covers it.
     """
     return not may_be_unseen or any(not covers(final.clock, dot) for dot in acked.items())
 
 
 def _beaten(storage_key: bytes, dot: Dot, final: Record, observer: Observer) -> bool:
-    """Has a later event of the key, known in the end, won over `dot` by time?"""
+    """True if a later event in the final clock beat `dot` by its timestamp."""
     dots = observer.dots[storage_key]
     mine = dots[dot]
     return any(
@@ -148,7 +147,7 @@ def _beaten(storage_key: bytes, dot: Dot, final: Record, observer: Observer) -> 
 
 
 def check_nothing_back(writes: Sequence[WriteEntry], final: Record, observer: Observer) -> list[Violation]:
-    """Check Z for the writes of one key."""
+    """Check that no value of one key reappears after an acknowledged write replaced it."""
     violations = []
     for write in writes:
         if write.outcome != OK:
@@ -166,11 +165,11 @@ def check_nothing_back(writes: Sequence[WriteEntry], final: Record, observer: Ob
 
 
 def check_nothing_written_again(writes: Sequence[WriteEntry], observer: Observer) -> list[Violation]:
-    """Check Z for the writes of one key: a value has no more versions than clients have asked for, two for each time.
+    """Check that no value of one key was rewritten: it has at most two versions for each attempt by a client.
 
-    One more was made by somebody who had read the value, and is not undone by what has replaced it since.
-    With an operation id a node may have asked twice as well, and a put may get a second version in its second
-    round. Events that have their numbers from one put are one version.
+    An extra version comes from a node that read the value and wrote it again, which can undo its replacement. With an
+    operation id, a node may also have sent the put twice, and a put may get a second version in its second round.
+    Events that were numbered by one put count as one version.
     """
     return [
         Violation(
@@ -187,7 +186,7 @@ def check_nothing_written_again(writes: Sequence[WriteEntry], observer: Observer
 def check_replicas_equal(
     storage_key: bytes, replicas: Sequence[int], bodies: Mapping[int, bytes | None]
 ) -> list[Violation]:
-    """Check C for one key. `bodies`: what each member of the cluster holds of it, None for nothing."""
+    """Check that the replicas of one key have converged. `bodies` has each member's copy, or None."""
     violations = []
     different = {bodies[member] for member in replicas}
     if len(different) > 1:
@@ -210,7 +209,7 @@ def _show_body(body: bytes | None) -> str:
 def check_answers(
     history: History, writes: Mapping[bytes, Sequence[WriteEntry]], observer: Observer
 ) -> list[Violation]:
-    """Check Z for all that was ever answered."""
+    """Check that no reply contained a replaced or expired value."""
     violations = []
     killers: dict[tuple[bytes, Dot], list[Dot]] = {}
     replacing = {key: _replacing(mine, observer) for key, mine in writes.items()}
@@ -234,13 +233,13 @@ def check_answers(
 
 
 def _replacing(writes: Sequence[WriteEntry], observer: Observer) -> list[tuple[VersionVector, list[Dot]]]:
-    """(context, its own dots) of each write with a context of its own. What a coordinator saw can be told from disks
-    only roughly: several puts of one turn reach them as one record."""
+    """Return (context, own dots) for each write with an explicit context. Writes without one are omitted, because the
+    disks show only roughly what a coordinator saw: several puts of one turn reach them as one record."""
     return [(write.context, observer.dots_of(write)) for write in writes if write.context is not None]
 
 
 def _killers(replacing: Sequence[tuple[VersionVector, list[Dot]]], dot: Dot) -> list[Dot]:
-    """The dots of all writes that replaced `dot`: whoever knows one of them no longer shows it."""
+    """Return the dots of all writes that replaced `dot`. A record that covers one of them must not contain `dot`."""
     actor, counter = dot  # Read once: this is the innermost loop of all checks.
     return [
         killer for context, dots in replacing if context.get(actor, 0) >= counter for killer in dots if killer != dot
@@ -248,9 +247,9 @@ def _killers(replacing: Sequence[tuple[VersionVector, list[Dot]]], dot: Dot) -> 
 
 
 def check_no_attempt_back(history: History) -> list[Violation]:
-    """Check Z: no answer shows a put beside another attempt at a write that the put had read.
+    """Check that no reply contains both a put and a retry of a write that the put replaced.
 
-    Later writes inherit only so many names, so `check_no_attempt_left` judges them.
+    Later writes inherit a limited number of operation ids, so `check_no_attempt_left` checks those.
     """
     read_before = {(write.storage_key, write.value): write.shown for write in history.writes if not write.delete}
     return [
@@ -268,7 +267,7 @@ def check_no_attempt_back(history: History) -> list[Violation]:
 
 
 def check_no_attempt_left(writes: Sequence[WriteEntry], final: Record) -> list[Violation]:
-    """Check Z: in the end, no retry shows beside a put that descends from its replacement."""
+    """Check that the final record has no retry beside a put that descends from the retry's replacement."""
     read_before = {write.value: write.shown for write in writes if write.acks and not write.delete}
     shown, violations = live_siblings(final, 0), []
     for put in shown:
@@ -289,7 +288,7 @@ def check_no_attempt_left(writes: Sequence[WriteEntry], final: Record) -> list[V
 
 
 def _must_name(put: Sibling, seen: Sibling) -> bool:
-    """True if `seen` was recent when `put` replaced it, and `put` has room for its name."""
+    """True if `put` must record the operation id of `seen`: `seen` was recent, and `put` has room for the id."""
     has_room = len(put.ended) < ENDED_MAX or sum(map(names_operation, put.ended)) < READ_OPERATIONS_MIN
     return seen.operation != 0 and has_room and put.time - seen.time < _NAMED_FOR_MS << LOGICAL_BITS
 
@@ -297,17 +296,17 @@ def _must_name(put: Sibling, seen: Sibling) -> bool:
 def check_quorum_reads(
     history: History, observer: Observer, n: int, graves: Graves | None = None, quorum_min: int = 1
 ) -> list[Violation]:
-    """Check R over the whole history, in one sweep by time; of reads and writes with this r and w at least.
+    """Check the whole history for stale reads, in one pass by time. Ignores an r or w below `quorum_min`.
 
-    After a legitimate loss only writes that began later count, and a read during which one happened says nothing. What
-    a majority has acknowledged must be known all the same after a wipe: the new disk is filled before it counts.
+    After a permitted loss, only later writes count, and a read that overlaps a loss is ignored. A wipe does not exempt
+    writes that a majority acknowledged, because the new disk is refilled before it counts.
     """
     wipes = dict.fromkeys(history.wipes_us, True)
     damages = [(time_us, key) for key, times in history.key_losses_us.items() for time_us in times]
     losses = sorted(history.losses_us)
     floors: dict[tuple[bytes, int], VersionVector] = {}
     lost_us: dict[tuple[bytes, int], int] = {}
-    """(storage key, or b"" for all; the highest w that it excuses) → when the last such loss was."""
+    """Time of the last loss, by (storage key or b"" for all keys, the highest w that the loss exempts)."""
     violations = []
     for time_us, kind, index, turn in _events_in_order(history, damages):
         if kind == LOSS:
@@ -348,13 +347,13 @@ def check_quorum_reads(
 
 
 def _last_excuse_us(write: WriteEntry, lost_us: Mapping[tuple[bytes, int], int]) -> int:
-    """When what `write` did may last have been lost."""
+    """Return the last time at which a permitted fault may have destroyed `write`."""
     places = [(lost, w_max) for lost, w_max in lost_us if lost in (b"", write.storage_key) and write.w <= w_max]
     return max((lost_us[place] for place in places), default=-1)
 
 
 LOSS, READ, ACK = 0, 1, 2
-"""In this order at equal times: a read has not yet seen the acknowledgement."""
+"""The order of events with equal times, so that a read need not see a simultaneous acknowledgement."""
 
 
 def _events_in_order(history: History, damages: list[tuple[int, bytes]]) -> list[tuple[int, int, int, int]]:
@@ -375,7 +374,7 @@ def _excused(read: ReadEntry, dot: Dot, graves: Graves | None) -> bool:
 
 
 def check_failed_never_appears(history: History, observer: Observer, finals: Mapping[bytes, Record]) -> list[Violation]:
-    """Check F: against everything that was ever stored, and everything that was ever answered."""
+    """Check that no failed write was ever stored or returned."""
     violations = []
     writer: dict[tuple[bytes, bytes], WriteEntry] = {}
     for write in history.writes:
@@ -410,7 +409,7 @@ def check_failed_never_appears(history: History, observer: Observer, finals: Map
 def check_listings(
     history: History, writes: Mapping[bytes, Sequence[WriteEntry]], observer: Observer, n: int
 ) -> list[Violation]:
-    """Check L. Listings ask as many replicas as a read does, so a write with a majority W must be met."""
+    """Check all listings. A listing asks as many replicas as a read, so it must see a write that has a majority."""
     violations = []
     names: dict[bytes, dict[bytes, bytes]] = {}
     for stored_key in writes:
@@ -436,7 +435,7 @@ def check_listings(
 def _must_be_listed(
     listing: ListEntry, writes: Sequence[WriteEntry], history: History, observer: Observer, n: int
 ) -> bool | None:
-    """Must the key with these `writes` be in `listing` (True), must it not (False), or is either right (None)?"""
+    """Return True if the key must be in `listing`, False if it must not, and None if both are allowed."""
     begun = [write for write in writes if write.invoked_us <= listing.completed_us and write.outcome != FAILED]
     settled = [
         write

@@ -1,9 +1,8 @@
-"""The check "fence": a node whose disk fails says so soon, and acknowledges nothing more.
+"""The fence check: a node whose disk fails reports it promptly, and acknowledges nothing more.
 
-From the moment at which a write or a sync has failed in the life of a process, or at which its disk has hardly any
-room, the node has `FENCED_WITHIN_MS` to be fenced with a reason that names the disk. And as soon as a write or a sync
-has failed, it tells no other node "done": that would vouch for what its disk may not hold. (What it tells clients is
-judged by check W, which looks at the disks.) A process that stands still has as long again when it goes on.
+After a failed write or sync, or when its disk is nearly full, a node has `FENCED_WITHIN_MS` to fence itself with a
+reason that names the disk. A paused process gets the same time again when it resumes. After a failed write or sync, the
+node must not acknowledge anything to its peers. (The write-quorum check covers replies to clients.)
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ NAMES_OF_THE_DISK = ("ENOSPC", "EIO", "EROFS", "disk")
 
 
 class FenceCheck:
-    """Of one run. `violations` collects what must not be."""
+    """Runs the fence check during one run, and collects its `violations`."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -36,8 +35,8 @@ class FenceCheck:
         self._expect(machine, machine.incarnations, self._cluster.loop.now_us, str(error))
 
     def _expect(self, machine: Machine, incarnation: int, since_us: int, error: str) -> None:
-        """Look again when the time is over, in the same incarnation of the process. `error` "": there is hardly any
-        room."""
+        """Check at the deadline that the same process is fenced. An empty `error` means that the disk is nearly
+        full."""
 
         fillings = machine.disk.fillings
 

@@ -1,8 +1,8 @@
-"""The check T: every hash tree that a node calls ready is the one that its records make.
+"""The hash-trees check: every hash tree that a node reports as ready matches its records.
 
-It looks between two turns of the loop: a node's records are then those on its disk and those that it has queued for its
-next batch. A record that is damaged on the disk counts as absent once the node has found that out; until then nobody
-can say what its partition's trees must be.
+The check runs between two iterations of the loop, when a node's records are those on its disk plus those queued for its
+next batch. A damaged record counts as absent once the node has noticed the damage. Until then, its partition is not
+checked.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from quorate_testing.sim.machine.disk import Disk
 
 
 def check_all_trees(cluster: Cluster) -> list[Violation]:
-    """Violations of T on all running nodes, at the end of a run."""
+    """Check the hash trees of all running nodes, at the end of a run."""
     return [
         violation
         for machine in cluster.machines.values()
@@ -29,7 +29,7 @@ def check_all_trees(cluster: Cluster) -> list[Violation]:
 
 
 def check_trees(number: int, node: Node, disk: Disk, when: str) -> list[Violation]:
-    """Violations of T on the member `number`; `when` says which moment this is."""
+    """Check the hash trees of member `number`. `when` describes the moment, for messages."""
     if disk.bad_block is not None:
         return []  # The trees still count the keys that were in the block.
     digests, unclear = _digests(node, disk)
@@ -52,7 +52,7 @@ def check_trees(number: int, node: Node, disk: Disk, when: str) -> list[Violatio
 
 
 def _digests(node: Node, disk: Disk) -> tuple[dict[bytes, int], set[int]]:
-    """(storage key → digest, partitions with damage that the node has not found yet)."""
+    """Return the digest of each storage key, and the partitions with damage that the node has not noticed yet."""
     digests: dict[bytes, int] = {}
     unclear: set[int] = set()
     for key, stored in {**disk.values[Space.DATA], **dict(node.queued_writes())}.items():

@@ -1,11 +1,12 @@
-"""The check N: "not found" is only said by those who can know.
+"""The not-found check: a read reports "not found" only if enough replicas confirm it.
 
-A read with R that finds no value asked R replicas of the key. If H of them held an acknowledged write when it was
-acknowledged, and R + H > N, one of those R knows it: the answer's clock covers it, or the answer is false. This holds
-in every bucket, also where fallbacks help to find values.
+A read that finds no value has asked R replicas. If H replicas held a write when it was acknowledged, and R + H > N, one
+of the R has it, so the reply's clock must cover it. This holds in every bucket, even where fallbacks help to find
+values.
 
-A disk that was wiped excuses nothing if H is at least the bucket's w, since the new disk must have been filled before
-it counts. Other losses do: a machine that lost power may lack its last writes, and nobody tells it."""
+A wiped disk is no exemption if H is at least the bucket's w, because the new disk is refilled before it counts. Other
+losses are: a machine that lost power may lack its last writes without knowing it.
+"""
 
 from __future__ import annotations
 
@@ -24,8 +25,11 @@ def check_not_found(
     w: int,
     excused: Callable[[bytes, Dot, int], bool] = lambda key, dot, until_us: False,
 ) -> list[Violation]:
-    """`dots_of(write, clock)`: the dots that an acknowledgement with this clock vouches for; `w`: the bucket's.
-    `excused(key, dot, until_us)`: it may have been collected before that time."""
+    """Check all reads that found no value. `w` is the bucket's.
+
+    `dots_of(write, clock)` returns the dots that an acknowledgement covers. `excused(key, dot, until_us)` is true if
+    the dot may have been collected by that time.
+    """
     acks: dict[bytes, list[tuple[WriteEntry, Ack]]] = {}
     for write in history.writes:
         acks.setdefault(write.storage_key, []).extend((write, ack) for ack in write.acks if ack.write_replicas)
@@ -53,7 +57,7 @@ def check_not_found(
 
 
 def between(times_us: list[int], first_us: int, last_us: int) -> bool:
-    """Is any of these times, which ascend, within these two?"""
+    """True if any of the sorted `times_us` lies between `first_us` and `last_us`."""
     place = bisect_left(times_us, first_us)
     return place < len(times_us) and times_us[place] <= last_us
 

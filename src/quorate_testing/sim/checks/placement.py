@@ -1,8 +1,7 @@
-"""The check P: whoever is read for a key is on as many hosts as there are replicas, if there are so many hosts.
+"""The placement check: the replicas of a key are on different hosts, if there are enough hosts.
 
-Two copies on one machine are one copy on the day on which it burns (SOSP 2007, §6.2). It is judged of every ring that
-the cluster comes to rest on; while a plan is under way, each of its sides is such a ring. And the copies that nobody
-has asked for must be as many as the hosts suggest.
+Two copies on one machine fail together (SOSP 2007, §6.2). Every stable ring is checked, and during a plan both its old
+and its new ring. The default number of copies must also match the number of hosts.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from quorate_testing.sim.base.history import Violation
 
 
 def check_placement(ring: StagedRing, n: int) -> list[Violation]:
-    """Violations by this ring, for buckets of `n` replicas."""
+    """Check that this ring places the `n` replicas of each key on different hosts."""
     if ring.transition is not None:
         return []
     hosts = {member.number: member.host for member in ring.members}
@@ -36,7 +35,7 @@ def check_placement(ring: StagedRing, n: int) -> list[Violation]:
 
 
 def check_copies(metadata: ClusterMetadata) -> list[Violation]:
-    """Violations by a cluster that has more hosts than copies."""
+    """Check that the default number of copies has grown with the number of hosts."""
     hosts, copies = hosts_of(metadata.ring.members), metadata.buckets.copies
     if metadata.ring.transition is not None or copies >= copies_for(hosts):
         return []

@@ -1,13 +1,12 @@
-"""The check Q: whenever the ring moves on, the replicas that are read from now on hold what was acknowledged.
+"""The handover check: after each ring change, the replicas that now serve reads hold all acknowledged writes.
 
-A read meets a write in one replica at least, if R + W > N. Reads that fall into the short time in which a broken stage
-would show are rare, so the reason why they may succeed is checked itself (`metadata.plans.advance`): when a ring
-is decided, each write that was acknowledged with W of homes is on W of those that it has read, whichever ring it was
-written by.
+If R + W > N, a read overlaps a write in at least one replica. A broken stage of a plan would violate that only briefly,
+and few reads would notice. So this checks the invariant directly (`metadata.plans.advance`): when a ring is decided,
+each write that W replicas acknowledged is on W of the ring's read replicas.
 
-Where n, r and w change, that is all but R − 1 of those that are read, with the R of that moment.
+While n, r and w change, the write must be on all but R − 1 of the read replicas, using the current R.
 
-Not asked of what was written sloppily, with less than the bucket's w, or before a disk lost anything.
+Sloppy writes, writes below the bucket's w, and writes from before a data loss are exempt.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from quorate_testing.sim.cluster.cluster import Cluster
 
 
 def check_quorums(cluster: Cluster, history: History) -> list[Violation]:
-    """Violations at this moment, by the newest ring that any node goes by."""
+    """Check the current state against the newest ring that any node uses."""
     violations = []
     lost_us = max(history.losses_us, default=-1)
     for write in history.writes:
@@ -32,7 +31,8 @@ def check_quorums(cluster: Cluster, history: History) -> list[Violation]:
                 continue
             replicas = cluster.replicas(write.storage_key, write.region)
             if cluster.machines[replicas[0]].own.region != write.region:
-                continue  # Its region has left, or keeps the bucket no more. Others get its writes a little later.
+                # The write's region has left, or no longer stores the bucket. Other regions get its writes later.
+                continue
             holders = [n for n in replicas if covers(cluster.copies.knows(n, write.storage_key), dots[0])]
             needed = write.w or len(replicas) - cluster.rings.newest.r(write.storage_key) + 1
             if len(holders) < min(needed, len(replicas)):

@@ -1,40 +1,32 @@
-"""The four session guarantees, as far as this store promises them (Terry et al., PDIS 1994; SOSP 2007, §4.4 and §4.5).
+"""Checks the four session guarantees (Terry et al., PDIS 1994; SOSP 2007, §4.4 and §4.5).
 
-A session is one client, which asks one thing at a time. Quorate keeps nothing of a session on any server: what a
-session may rely on follows from quorums and from the contexts that the client itself carries. So two of the guarantees
-are about quorums, and hold only where replicas must meet, and two are about causality, and always hold.
+A session is one client with one request at a time. Servers keep no session state, so the guarantees follow from quorums
+and from the client's contexts. The first two need overlapping quorums. The last two always hold.
 
-S-RYW  Read your writes. A strict read with R+W>N that begins after the session's own strict write was acknowledged
-       knows that write's dot. Known is not shown: another write may have replaced it.
-S-MR   Monotonic reads. What a strict read of the session knew, a later strict read of it knows as well, if both must
-       meet in a replica. A dot that was acknowledged with W before the later read began stands on W replicas, so
-       R+W>N suffices. Any other dot may stand on a single replica, the one that the first read had asked (a write
-       that is under way, or that came to nothing); then only a read of all N replicas must meet it. A read with R<N
-       may therefore miss what the one before it has shown: the store is no linearizable register (`registers/`).
-S-MW   Monotonic writes. A put with the context that the answer to an own earlier put gave follows that put for ever:
-       whoever knows the later event knows all that the context covers, and shows nothing of it.
-S-WFR  Writes follow reads. The same for a put with the context of a read: whoever knows it knows all that was read.
+- read-your-writes: If R+W>N, a strict read's clock covers the session's earlier acknowledged strict writes. The value
+  itself may have been replaced.
+- monotonic-reads: A strict read covers what the session's earlier strict reads covered, if the two must overlap. For a
+  dot that was acknowledged before the later read, R+W>N suffices. Any other dot may be on a single replica, so only a
+  read of all N must see it. The store is therefore not a linearizable register (`registers/`).
+- monotonic-writes: A put that uses the context of the session's earlier put follows that put. Any record that covers
+  the later event also covers the context, and contains nothing from it.
+- writes-follow-reads: The same holds for a put that uses the context of a read.
 
-S-MW and S-WFR say that the causal order of dotted version vectors is closed: a record that knows a dot knows its past.
-That is asked of every answer (reads, acknowledgements) and of every final record, without any excuse: records are
-written, lost, sent and merged as wholes, so no fault and no quorum can tear a dot from its past. A clock that covers
-the fifth event of an actor covers the four before it, so their pasts are demanded too; an actor that issued a dot
-twice, or claimed events that it had forgotten, shows up here.
+The last two mean that a record which covers a dot also covers the dot's causal past. This is required of every reply
+and every final record, without exemptions, because records are written, lost, sent and merged whole. A clock that
+covers an actor's fifth event covers the first four, so their pasts are required too. This finds an actor that issued a
+dot twice, or claimed events that it had lost.
 
-Excuses of S-RYW and S-MR, as in `checkers.check_quorum_reads`: a copy may have been lost legitimately since (after a
-loss only what began later counts, and a read during which one happened says nothing), and what was collected need not
-be known. Dots that were read before they were synced may also go with a lost machine, which for them is a loss even
-where no acknowledged write can be. While the members change, only quorums of the bucket's r and w are promised to meet
-(`metadata.plans.advance`): what stands on one replica need not have been handed over before the next ring is
-read, so then even r=n makes no dot sure that nobody acknowledged.
+The first two have the exemptions of `checkers.check_quorum_reads`: permitted losses and collected tombstones. A dot
+that was read before it was synced may also be lost with its machine. During membership changes, only the bucket's r and
+w are guaranteed to overlap (`metadata.plans.advance`), so even r=n may miss an unacknowledged dot.
 
-No guarantee follows for a put without a context: what it replaced is what its replicas held, which the session never
-saw. Where fallbacks may answer, no quorum is sure to meet (SOSP 2007, §4.6).
+Puts without a context have no guarantee, because they replace values that the session never saw. Nor do quorums with
+fallbacks (SOSP 2007, §4.6).
 
-A vacuous pass would be worse than none, so the findings say how many pairs of operations each guarantee was asked of.
-The cost is linear in the operations times the length of a clock: each actor's pasts are joined once, in the order of
-its events. Rejected: comparing each read with every write before it, which is the definition, is quadratic, and judges
-the tests instead.
+To expose a vacuous pass, the findings count the pairs of operations that each guarantee was checked on. The cost is
+linear in the operations times the length of a clock. Rejected: comparing each read with every earlier write, which is
+quadratic. The tests use that as their reference.
 """
 
 from __future__ import annotations
@@ -60,12 +52,11 @@ GUARANTEES: Final = (READ_YOUR_WRITES, MONOTONIC_READS, MONOTONIC_WRITES, WRITES
 
 ACKNOWLEDGEMENT: Final = "acknowledgement"
 _READ, _ACK = 0, 1
-"""In this order at equal times: a read has not yet seen the acknowledgement."""
+"""The order of events with equal times, so that a read need not see a simultaneous acknowledgement."""
 
 
 class SessionFindings(msgspec.Struct):
-    """What `check_sessions` found. `pairs`: guarantee → how many pairs of an earlier and a later operation (for S-MW
-    and S-WFR: of a write and an answer that knows it) it was asked of."""
+    """The result of `check_sessions`. `pairs` counts the pairs of operations that each guarantee was checked on."""
 
     violations: list[Violation] = []
     pairs: dict[str, int] = msgspec.field(default_factory=lambda: dict.fromkeys(GUARANTEES, 0))
@@ -79,11 +70,11 @@ def check_sessions(
     quorum_min: int = 1,
     finals: Mapping[bytes, Record] | None = None,
 ) -> SessionFindings:
-    """All four guarantees over a whole history.
+    """Check all four guarantees over a whole history.
 
-    `n`: replicas of every key; `graves`: what was collected; `quorum_min`: reads and writes with a smaller r or w are
-    promised nothing, and more than 1 says that the members may have changed; `finals`: storage key → the record that
-    stands in the end.
+    `n` is the number of replicas, `graves` has the collected siblings, and `finals` the final record of each key. Reads
+    and writes with an r or w below `quorum_min` are exempt. A `quorum_min` above 1 means that the membership may have
+    changed.
     """
     findings = SessionFindings()
     for part in history.by_region():
@@ -93,14 +84,14 @@ def check_sessions(
 
 
 class _Losses:
-    """When something that a read has to know may have been lost: of all keys, and of single ones."""
+    """The times at which faults may have destroyed data, for all keys and for single keys."""
 
     def __init__(self, times_us: list[int], key_times_us: Mapping[bytes, list[int]]) -> None:
         self._times_us = sorted(times_us)
         self._of_key = {key: sorted([*times_us, *times]) for key, times in key_times_us.items()}
 
     def of(self, key: bytes) -> list[int]:
-        """When something of `key` may have been lost, in the order of time."""
+        """Return the times at which data of `key` may have been lost, in order."""
         return self._of_key.get(key, self._times_us)
 
 
@@ -116,7 +107,7 @@ class _AckedDots:
     __slots__ = ("completed_us", "counters", "invoked_us")
 
     def __init__(self, acked: list[tuple[int, int, int]]) -> None:
-        """`acked`: (counter, completed_us, invoked_us) of each."""
+        """`acked` has (counter, completed_us, invoked_us) for each dot."""
         acked.sort()
         self.counters = [counter for counter, _, _ in acked]
         self.completed_us = [completed_us for _, completed_us, _ in acked]
@@ -129,7 +120,7 @@ class _AckedDots:
         while index >= 0:
             completed_us = self.completed_us[index]
             if completed_us <= after_us:
-                return 0  # The events before it had been made by then: nothing is asked of them any more.
+                return 0  # All earlier events existed by then, so the loss exempts them.
             if completed_us < before_us and self.invoked_us[index] > after_us:
                 return self.counters[index]
             index -= 1
@@ -137,7 +128,7 @@ class _AckedDots:
 
 
 class _Quorums:
-    """S-RYW and S-MR: session by session, key by key, in the order of time."""
+    """Checks read-your-writes and monotonic-reads for each session and key, in time order."""
 
     def __init__(
         self,
@@ -157,9 +148,9 @@ class _Quorums:
         self._losses = _Losses(history.losses_us, history.key_losses_us)
         self._any_losses = _Losses([*history.losses_us, *history.unsynced_losses_us], history.key_losses_us)
         self._acked: dict[tuple[bytes, int], dict[Actor, _AckedDots]] = {}
-        """(storage key, w) → the dots that were acknowledged with this w at least, by their actor."""
+        """For each (storage key, w), the dots that were acknowledged with at least this w, by actor."""
         self._courses: dict[tuple[int, bytes], list[tuple[int, int, int]]] = {}
-        """(session, storage key) → (time, kind, index) of its strict reads and acknowledgements."""
+        """For each (session, storage key), the (time, kind, index) of its strict reads and acknowledgements."""
         self._own: list[tuple[int, int, Dot]] = []
         """(w, when it was invoked, dot) of all strict acknowledgements."""
         self._collect(observer)
@@ -180,7 +171,7 @@ class _Quorums:
             for ack in write.acks:
                 known = [dot for dot in dots if covers(ack.clock, dot)]
                 if len(known) != 1:
-                    continue  # Which of several was acknowledged, nobody can tell.
+                    continue  # It is unknown which of the write's dots was acknowledged.
                 actor, counter = known[0]
                 acked = (counter, ack.completed_us, ack.invoked_us)
                 for place in places:
@@ -198,8 +189,8 @@ class _Quorums:
                 self._follow(key, course)
 
     def _follow(self, key: bytes, course: list[tuple[int, int, int]]) -> None:
-        """One session's course on one key. `own`: w → what it wrote since the last loss; `seen`: all that it has read;
-        `sure`: what it has read since anything was lost that no acknowledgement may have protected."""
+        """Check one session's operations on one key. `own` has its writes since the last loss, by w. `seen` has all
+        that it read, and `sure` what it read since unacknowledged data may last have been lost."""
         own: dict[int, VersionVector] = {}
         own_loss_us = sure_loss_us = -1
         seen: VersionVector = {}
@@ -241,7 +232,7 @@ class _Quorums:
                 self._found(READ_YOUR_WRITES, read, text)
 
     def _check_acked(self, read: ReadEntry, seen: VersionVector, loss_us: int) -> None:
-        """What the session has seen of acknowledged writes is known."""
+        """Check that `read` covers the acknowledged writes that the session has already seen."""
         acked = self._acked.get((read.storage_key, max(self._quorum_min, self._n - read.r + 1)))
         if acked is None or not seen:
             return
@@ -283,22 +274,23 @@ def _grow(floor: VersionVector, clock: VersionVector) -> None:
 
 
 class _Past(NamedTuple):
-    """What follows from knowing the first so many events of one actor: the joined contexts that they carried."""
+    """The causal past of an actor's first events: the join of their contexts."""
 
     clock: VersionVector
     events: int
     from_puts: int
-    """How many events of these had a context of their own, and how many of those contexts came from a put."""
+    """Number of these events with an explicit context, and number of those contexts that came from a put."""
 
 
 NO_PAST: Final = _Past({}, 0, 0)
 
 Events = dict[Actor, list[tuple[int, WriteEntry]]]
-"""Actor → (counter, the write with a context of its own that got this dot), in the order of the counters."""
+"""For each actor, (counter, write) of its writes with an explicit context, ordered by counter."""
 
 
 def _pasts_of(events: list[tuple[int, WriteEntry]]) -> list[_Past]:
-    """By counter: the past of this event of one actor, and of all before it. The last holds for all later ones."""
+    """Return the causal past of each of an actor's events, including all earlier events. The last entry also applies to
+    all later counters."""
     pasts: list[_Past] = []
     joined: VersionVector = {}
     past = NO_PAST
@@ -313,7 +305,7 @@ def _pasts_of(events: list[tuple[int, WriteEntry]]) -> list[_Past]:
 
 
 class _Causality:
-    """S-MW and S-WFR: every answer and every final record is closed under causality."""
+    """Checks monotonic-writes and writes-follow-reads: every reply and final record covers its causal past."""
 
     def __init__(self, history: History, observer: Observer, findings: SessionFindings) -> None:
         self._history = history
@@ -368,8 +360,8 @@ class _Causality:
         self._findings.pairs[WRITES_FOLLOW_READS] += events - from_puts
 
     def _blame(self, answer: tuple[bytes, VersionVector, str, int], shown: Sibling | None) -> None:
-        """Name the events of which this answer does not know the past, or that had replaced what is `shown`; one for
-        each guarantee."""
+        """Report, once for each guarantee, an event whose past the reply lacks, or that had replaced a `shown`
+        sibling."""
         key, clock, where = answer[:3]
         blamed: list[str] = []
         for actor, events in self._events[key].items():
@@ -390,10 +382,10 @@ class _Causality:
         assert blamed, "what the joined past covers, the context of some event covers"
 
     def _missed(self, key: bytes, clock: VersionVector, past: VersionVector, where: str) -> list[Dot]:
-        """What an answer with this clock should know of `past`, and does not.
+        """Return the dots of `past` that `clock` should cover and does not.
 
-        The clock of an acknowledgement leaves out a put of which its writer has not seen the latest event, with all its
-        earlier events (`context_after`). So these are excused.
+        An acknowledgement's clock omits a put whose latest event the writer has not seen, with all its earlier events
+        (`context_after`). Those dots are exempt.
         """
         missed = [dot for dot in past.items() if not covers(clock, dot)]
         if where != ACKNOWLEDGEMENT:

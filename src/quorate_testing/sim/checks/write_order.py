@@ -1,15 +1,15 @@
-"""Check O: of two writes one after the other, each acknowledged, the second stays.
+"""The write-order check: of two sequential acknowledged writes, the second survives.
 
-The first may not stand beside the second, nor over it, neither in the end nor in a later answer. That is asked where
-the second is to replace everything (it had no context, or its bucket keeps the last write only), where the replicas of
-both must meet (W + W > N, no fallbacks), and of answers that must meet the second (R + W > N).
+The first must not appear beside or instead of the second, in the final record or in a later reply. This applies if the
+second replaces everything (it has no context, or the bucket is last-write-wins), the two write quorums overlap (W + W >
+N, no fallbacks), and the read overlaps the second write (R + W > N).
 
-Besides: a write with the context of a read replaces the events that the read had shown. No answer that must meet the
-write shows any of them.
+Also, a write with the context of a read replaces the events that the read returned. No read that overlaps the write's
+quorum may return them.
 
-Excused are writes without an operation id that have an attempt of unknown outcome, which may take effect at any time;
-what was lost legitimately since the first began; and of a write with an operation id the time in which one of its nodes
-may still be at it.
+There are three exemptions. A write without an operation id that has an attempt of unknown outcome may take effect at
+any time. A permitted fault may have destroyed data since the first write began. And a write with an operation id may
+still be in progress on one of its nodes.
 """
 
 from __future__ import annotations
@@ -26,20 +26,22 @@ from quorate_testing.sim.base.history import History, Violation, WriteEntry
 from quorate_testing.sim.observers.observer import Observer
 
 ATTEMPT_MAX_US: Final = 1_000_000
-"""How long after it was sent a request may be carried out: the longest time limit that the clients give."""
+"""A request can take effect up to this long after it was sent: the clients' longest timeout."""
 REPEATED_AFTER_US: Final = 100_000
-"""A node that hands a put on gives it to a second one after so long at the earliest: a third of the shortest limit."""
+"""A node that forwards a put retries at another node after this long at the earliest: a third of the shortest
+timeout."""
 AT_THE_END_US: Final = 1 << 62
 
 
 class Successors:
-    """The writes of one key that were to replace everything, by when they began."""
+    """The writes of one key that replace all its values, ordered by their start."""
 
     def __init__(self, writes: Sequence[WriteEntry], replicas: int) -> None:
         self.found = 0
-        """How many there are."""
+        """Number of such writes."""
         self._lists: list[tuple[list[int], list[int]]] = []
-        """By W from 1: when each write with this W at least began, and when the first of those from it on was done."""
+        """For each W from 1: the start times of writes with at least this W, and the earliest completion from each
+        on."""
         for w in range(1, replicas + 1):
             chosen = sorted((one.invoked_us, one.acks[0].completed_us) for one in writes if one.w >= w)
             self.found = max(self.found, len(chosen))
@@ -65,10 +67,9 @@ def check_succession(
     last_write_wins: Callable[[bytes], bool],
     quorum_min: int = 1,
 ) -> tuple[list[Violation], int]:
-    """The violations, and of how many shown values this was asked.
+    """Return the violations of write order, and the number of returned values that were checked.
 
-    `finals`: storage key → what stands in the end; `quorum_min`: reads and writes with a smaller r or w are promised
-    nothing.
+    `finals` has the final record of each key. Reads and writes with an r or w below `quorum_min` are exempt.
     """
     check = _Check(history, observer, n)
     for key, mine in writes.items():
@@ -98,12 +99,12 @@ class _Check:
         self.successors: dict[bytes, Successors] = {}
         self.settled: dict[tuple[bytes, Dot], WriteEntry] = {}
         self.replaced: dict[tuple[bytes, Dot], list[WriteEntry]] = {}
-        """Event → the writes whose writers had been shown it."""
+        """For each event, the writes whose clients had read it."""
         self.violations: list[Violation] = []
         self.asked = 0
 
     def shown(self, key: bytes, dot: Dot, r: int, at_us: int, text: str) -> None:
-        """`dot` was shown at `at_us` by `r` replicas: had a write replaced it by then?"""
+        """Check that no write had replaced `dot` when `r` replicas returned it at `at_us`."""
         for second in self.replaced.get((key, dot), ()):
             stored_us = min(ack.completed_us for ack in second.acks)
             if stored_us < at_us and second.w + r > self._n and not self._lost_between(key, second.invoked_us, at_us):
@@ -123,7 +124,7 @@ class _Check:
         if w_min > self._n:
             return
         done_us = self.successors[key].first_done_us(ended_us, w_min)
-        # In the end everything is back. Before that, what was lost may be on a disk that is away.
+        # All disks are back at the end of a run. Before that, a lost write may be on a disk that is offline.
         if done_us >= at_us or self._lost_between(key, write.invoked_us, done_us if at_us == AT_THE_END_US else at_us):
             return
         message = (
@@ -134,6 +135,6 @@ class _Check:
         )
 
     def _lost_between(self, key: bytes, from_us: float, until_us: float) -> bool:
-        """Was anything lost legitimately, of this key or of all?"""
+        """True if a fault was allowed to destroy this key, or all keys, in this interval."""
         losses = [*self._history.losses_us, *self._history.key_losses_us.get(key, ())]
         return any(from_us <= loss_us <= until_us for loss_us in losses)

@@ -1,4 +1,4 @@
-"""Nodes that want to join a simulated cluster: they have no process here, only what they say about themselves."""
+"""Nodes that are waiting to join a simulated cluster. They have no process, only a description."""
 
 from __future__ import annotations
 
@@ -15,24 +15,24 @@ from quorate_testing.sim.cluster.cluster import Cluster
 
 REGION_NODES_MAX = 3
 MEMBERS_LEFT_MIN = 3
-"""By a region that leaves."""
+"""A region may leave only if this many members remain."""
 
 
 class Candidates:
-    """By their names."""
+    """The waiting nodes, by name."""
 
     def __init__(self, layout: Layout) -> None:
         self._regions = REGIONS[: len(layout.regions)] or ("",)
         self._region_of: dict[str, str] = {}
 
     def another(self, region: str | None = None) -> str:
-        """The name of one more, in this region or in any."""
+        """Create a candidate in `region`, or in any region, and return its name."""
         number = len(self._region_of) + 1
         self._region_of[f"c{number}"] = self._regions[number % len(self._regions)] if region is None else region
         return f"c{number}"
 
     def introduce(self, node: Node, names: Iterable[str]) -> None:
-        """These speak to `node`."""
+        """Announce the named candidates to `node`."""
         for name in names:
             own = make_member(int(name[1:]) + 100, self._region_of[name])
             fields = {field: getattr(own, field) for field in Candidacy.__struct_fields__ if hasattr(own, field)}
@@ -42,8 +42,8 @@ class Candidates:
 def region_plan(
     rng: SeededRng, cluster: Cluster, candidates: Candidates, promised: Callable[[], Mapping[bytes, VersionVector]]
 ) -> tuple[MembershipChange, list[int], list[str]] | None:
-    """(the change, who leaves, who joins) for a whole region; None if the one that would leave has data that no other
-    has yet. `promised`: storage key → a clock that covers what is acknowledged."""
+    """Return (the change, leaving members, joining nodes) for a whole region. Returns None if the leaving region has
+    data that no other region has yet. `promised` has the acknowledged clock of each key."""
     regions = members_by_region(cluster.ring.members)
     missing = [region for region in REGIONS if region not in regions]
     size, region, joins = 1 + rng.below(REGION_NODES_MAX), rng.choice(list(regions)), rng.chance(0.6)

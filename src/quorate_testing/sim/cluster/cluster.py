@@ -1,7 +1,8 @@
-"""A whole cluster of production nodes: machines that start, die and come back, on one network and one virtual time.
+"""A cluster of production nodes on one simulated network, in virtual time.
 
-A `Machine` is what outlives its node's process: a disk, two clocks, a number. `Cluster` starts and stops machines and
-knows which records lie on which of them, for the checkers and for faults that must stay within what was promised.
+A `Machine` has the parts that outlive a node's process: a disk, two clocks and a number. `Cluster` starts and stops
+machines. It also knows which disks hold which records, for the checks and for faults that must not destroy the last
+copy.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ from quorate_testing.sim.observers.rings import Rings
 from quorate_testing.sim.observers.tombstones import Graves
 
 LOSS_REACH_US = 30_000_000
-"""What a disk lost this long ago at most may have been acknowledged, or counted as held, before."""
+"""For this long after a disk loses data, acknowledgements may still rely on that data."""
 
 
 class Machine:
@@ -51,17 +52,18 @@ class Machine:
     def __init__(
         self, number: int, own: Member, founding: RingValue, newborn: bool, disk: Disk, clock: MachineClock
     ) -> None:
-        """`founding`, `newborn`: what its directory tells its first incarnation (see `Node`)."""
+        """`founding` and `newborn` are passed to the first process, as if read from its directory (see `Node`)."""
         self.number = number
         self.own = own
         self.founding = founding
         self.newborn = newborn
         self.served = False
-        """It was ready once: an empty disk has lost something."""
+        """True once the node has been ready. From then on, an empty disk means lost data."""
         self.gone = False
-        """It was removed from the cluster, or is about to be and will not run again: nothing starts it by itself."""
+        """True if the member was removed, or is about to be. It is not restarted automatically."""
         self.owes = False
-        """It was removed with its whole region, and others may lack what it has: it is started again until it ends."""
+        """True if the member left with its whole region, and may have data that others lack. It is restarted until it
+        exits."""
         self.disk = disk
         self.clock = clock
         self.incarnations = 0
@@ -69,25 +71,25 @@ class Machine:
         self.process: Process | None = None
         self.engine: SimEngine | None = None
         self.ready = False
-        """The node said that it takes requests."""
+        """True if the node has reported that it accepts requests."""
         self.lost_us = -1
-        """When the disk last lost something that the durability mode does not promise to keep; -1: never."""
+        """When the disk last lost data that its durability mode does not protect. -1 if it never did."""
         self.forgetful = False
-        """Its disk was wiped, and its votes with it; nobody has looked since whether it recovers them."""
+        """True if its votes were wiped with its disk, and their recovery has not been confirmed."""
         self.votes_lost = False
-        """It may have forgotten what it has accepted or promised as a replica of keys without conflicts."""
+        """True if it may have lost its promises and accepted values for `conflicts=none` keys."""
         self.emptied = False
-        """Its disk was wiped, and it has not been seen to drop its note of that since."""
+        """True if its disk was wiped, and the node has not yet cleared its marker of that."""
         self.set_back = False
-        """Its disk was set back to an older state: it may hold what was deleted and collected since."""
+        """True if its disk was rolled back, so it may hold values that were deleted and collected since."""
         self.held = False
-        """A fault keeps it down on purpose: nothing else starts it."""
+        """True while a fault keeps the process down. Nothing else may start it."""
         self.damaged: dict[bytes, tuple[int, bytes]] = {}
-        """Storage key → (when a bit of it was last flipped, what is there since)."""
+        """For each damaged key: when a bit was last flipped, and the damaged bytes."""
 
     @property
     def returns(self) -> bool:
-        """Is it down, and started again by itself?"""
+        """True if the process is down, and will be restarted automatically."""
         return not self.up and (self.owes or not self.gone)
 
     @property
@@ -96,7 +98,7 @@ class Machine:
 
     @property
     def serves(self) -> bool:
-        """Does its process take requests, writes too?"""
+        """True if the process accepts requests, including writes."""
         return self.ready and self.node is not None and not self.node.read_only_mode.reason
 
     def is_emptied(self) -> bool:
@@ -106,7 +108,7 @@ class Machine:
 
     @property
     def broken(self) -> bool:
-        """Has a write or a sync failed in the life of its present process, which takes no writes from then on?"""
+        """True if a write or sync has failed in the current process, which then refuses all writes."""
         return self.up and self.engine is not None and self.engine.broken is not None
 
 
@@ -130,8 +132,8 @@ class Cluster:
         may_upgrade: bool = False,
         slow_reads: bool = False,
     ) -> None:
-        """`table`: what buckets declare at first, if that is not `defaults` for all. `skew_ms`: how far a clock may be
-        off. `level`: the feature level; 0 for the highest. With `may_upgrade`, some seeds then begin one lower."""
+        """`table` has the initial bucket settings, if they differ from `defaults`. `skew_ms` is the maximum clock skew.
+        `level` is the feature level, or 0 for the highest. With `may_upgrade`, some seeds start one level lower."""
         self.loop = loop
         self._skew_ms, self._slow_reads = skew_ms, slow_reads
         self.defaults = defaults
@@ -143,7 +145,7 @@ class Cluster:
         self.clock_moves = 0
         """How often a wall clock was moved."""
         self.reached: dict[str, int] = {}
-        """What the processes that have ended had counted."""
+        """The counters of processes that have ended."""
         self.streams = streams
         self.layout = layout or Layout()
         numbers = list(range(1, nodes + 1))
@@ -187,7 +189,7 @@ class Cluster:
         )
 
     def _make_graves(self, observer: Observer) -> Graves:
-        """What has been collected, judged by where each record lies."""
+        """Create the observer of collected tombstones, and connect it to the disks and rings."""
         graves = observer.graves = Graves(
             horizon_ms=lambda: self.latest_wall_ms() - self.options.grace_ms + self.options.clock_skew_max_ms,
             now_us=lambda: self.loop.now_us,
@@ -203,20 +205,21 @@ class Cluster:
         return graves
 
     def _make_hooks(self) -> None:
-        """What others want to hear of."""
+        """Create the callbacks through which faults and checks follow the cluster."""
         self.on_ending: Callable[[Machine], None] = lambda machine: None
-        """Called with a machine whose process is about to end, while everything is as it was."""
+        """Called just before a machine's process ends, while its state is still intact."""
         self.on_death: Callable[[int], None] = lambda number: None
         """Called with the number of a machine whose process has just ended."""
         self.on_disk_failed: Callable[[Machine, StorageError], None] = lambda machine, error: None
-        """Called when a write or a sync has failed, for the first time in the life of a process."""
+        """Called on the first failed write or sync of each process."""
         self.on_disk_filled: Callable[[Machine], None] = lambda machine: None
-        """Called when there is hardly any room on a disk any more."""
+        """Called when a disk becomes nearly full."""
         self.on_departed: Callable[[int, bool], None] = lambda number, has_failed: None
-        """Called when a machine's node has left the cluster and has ended. `has_failed`: its store took no writes."""
+        """Called with (number, has_failed) when a node has left the cluster and exited. `has_failed` is true if its
+        store refused writes."""
 
     def add(self, own: Member, founding: RingValue, newborn: bool = True) -> None:
-        """A machine for a member; `founding` is a ring that contains it."""
+        """Add a machine for a member. `founding` is a ring that contains the member."""
         number = own.number
         distances_ms = {
             other: self.layout.distance_ms(own.region, machine.own.region) for other, machine in self.machines.items()
@@ -243,9 +246,10 @@ class Cluster:
         return machine
 
     def start(self, number: int) -> None:
-        """Start a new incarnation of this member's process on what its disk holds.
+        """Start a new process for this member on its existing disk.
 
-        It ends at once if the disk fails, since no store can be opened then; who mends the disk starts it again.
+        If the disk is failing, the store cannot be opened and the process exits. The fault restarts it after the
+        repair.
         """
         machine = self.machines[number]
         assert not machine.up, "one process a machine"
@@ -284,7 +288,7 @@ class Cluster:
         process.call_soon(boot)
 
     def _watch_puts(self, node: Node) -> None:
-        """Take note of what each put's second round is to replace."""
+        """Record what the second round of each put replaces."""
 
         def noted(key: bytes, body: bytes, told: Context) -> None:
             self.observer.second_round(key, decode_record(body).siblings[0].dot, told.clock)
@@ -292,7 +296,7 @@ class Cluster:
         node.coordinator.on_second_round = noted
 
     def _watch_rings(self, number: int, node: Node) -> None:
-        """Take note, before the node's parts do, of each ring that it goes by."""
+        """Record each ring that the node adopts, before the node's components see it."""
         keeper = node.rings
         tell = keeper.on_adopted
 
@@ -314,7 +318,7 @@ class Cluster:
         machine.ready = machine.served = True
 
     def stop(self, number: int) -> None:
-        """End the process the way its operator would: what is queued is written, the store is closed."""
+        """Stop the process cleanly: it writes its queued data and closes the store."""
         machine = self.machines[number]
         if machine.node is not None and machine.engine is not None:
             machine.node.stop()
@@ -322,17 +326,17 @@ class Cluster:
         self._end(machine, silently=False)
 
     def kill(self, number: int) -> None:
-        """End the process at once. Its operating system lives on and keeps what was written."""
+        """Kill the process. The operating system survives, so all written data is kept."""
         self._end(self.machines[number], silently=False)
 
     def lose_power(self, number: int, loses_all: bool = False) -> int:
-        """Stop the whole machine. Returns how many unsynced batches are gone."""
+        """Cut the machine's power. Returns the number of unsynced batches that were lost."""
         machine = self.machines[number]
         self._end(machine, silently=True)
         if self.defaults.durability == "os":
             machine.lost_us = self.loop.now_us
             machine.votes_lost = True
-        machine.forgetful = True  # Until its peers have vouched for it.
+        machine.forgetful = True  # Until its peers confirm that it lost no votes.
         return machine.disk.lose_power(loses_all)
 
     def wipe(self, number: int) -> None:
@@ -346,7 +350,7 @@ class Cluster:
         machine.damaged.clear()
 
     def set_back(self, number: int, picture: Picture, restarted: bool) -> None:
-        """Stop the process, if it runs, and have its disk as it was; its machine is `restarted`, or was up."""
+        """Stop the process, and roll its disk back to `picture`. If `restarted`, the machine also reboots."""
         machine = self.machines[number]
         if machine.up:
             self._end(machine, silently=False)
@@ -366,8 +370,8 @@ class Cluster:
             machine.votes_lost = True
 
     def still_damaged(self, stored_key: bytes) -> int:
-        """On how many machines the damaged bytes of a record still lie: their nodes may not know yet, and may
-        acknowledge, from what they remember, that they hold what they held."""
+        """Return the number of machines that still hold damaged bytes of this record. Their nodes may not have noticed,
+        and may acknowledge from memory that they hold it."""
         return sum(
             stored_key in machine.damaged and self.stored(number, stored_key) == machine.damaged[stored_key][1]
             for number, machine in self.machines.items()
@@ -386,7 +390,7 @@ class Cluster:
         self.on_death(machine.number)
 
     def counters(self) -> dict[str, int]:
-        """What all nodes have counted, including the processes that have ended."""
+        """Return the sums of all nodes' counters, including those of processes that have ended."""
         sums = dict(self.reached)
         for machine in self.machines.values():
             if machine.node is not None:
@@ -394,7 +398,7 @@ class Cluster:
         return dict(sorted(sums.items()))
 
     def whole(self) -> bool:
-        """Is every member ready, running, told of the ring, and connected to every other?"""
+        """True if every member is running, ready, up to date with the ring, and connected to all others."""
         members = self.awaited()
         for number in members:
             machine = self.machines.get(number)
@@ -408,13 +412,13 @@ class Cluster:
         return True
 
     def awaited(self) -> list[int]:
-        """The members of the newest ring that have not stopped for good."""
+        """Return the members of the newest ring that have not stopped permanently."""
         ring = self.ring
         stopped = ring.transition.stopped if ring.transition is not None else []
         return [member.number for member in ring.members if member.number not in stopped]
 
     def present(self) -> list[int]:
-        """All machines but those that were removed."""
+        """Return all machines that were not removed."""
         return [number for number, machine in self.machines.items() if not machine.gone]
 
     @staticmethod
@@ -430,19 +434,20 @@ class Cluster:
         ]
 
     def remembers(self, number: int) -> bool:
-        """Does this member know what it has voted for, so that it counts where votes are recovered?"""
+        """True if this member still has its votes, so it counts when another member recovers its own."""
         machine = self.machines[number]
         if machine.forgetful and machine.node is not None:
             rings = machine.node.rings
             if rings.doubted or rings.chain.memory in (Memory.LOST, Memory.ABSTAINING):
                 return False
-            if rings.chain.memory is Memory.FOUNDING:  # Until it finds out that others remember more.
+            if rings.chain.memory is Memory.FOUNDING:  # Until it learns that other members have a longer history.
                 return rings.chain.ring.version + 1 >= self.ring.version
             machine.forgetful = False
         return not machine.forgetful
 
     def bootstrap(self) -> dict[int, int]:
-        """Member → how many partitions it is still being filled with, or 1 if it is fenced; others are left out."""
+        """Return the number of partitions that each member is still bootstrapping, or 1 if it is fenced. Omits the
+        others."""
         found: dict[int, int] = {}
         for number in self.awaited():
             machine = self.machines[number]
@@ -462,11 +467,11 @@ class Cluster:
 
     @property
     def days_ms(self) -> int:
-        """How much time was skipped so far."""
+        """Return the total time that was skipped so far."""
         return self._days_ms
 
     def pass_days(self, by_ms: int) -> None:
-        """So much time passes for all machines at once, in which nothing happened but that disks were written."""
+        """Advance all wall clocks by `by_ms`. Nothing happens in that time, except that disks flush their writes."""
         self._days_ms += by_ms
         for number, machine in self.machines.items():
             self.jump(number, by_ms)
@@ -478,7 +483,7 @@ class Cluster:
     def latest_wall_ms(self) -> int:
         return max(machine.clock.wall_ms() for machine in self.machines.values())
 
-    # What lies where.
+    # The location of records.
 
     def written_pages(self) -> PageSet:
         return written_pages(
@@ -492,11 +497,11 @@ class Cluster:
         return storage_key(self.ring.partition_of_slot(slot), bucket, key)
 
     def replicas(self, stored_key: bytes, region: str = "") -> tuple[int, ...]:
-        """Who is read for a key, by the newest ring that any node goes by, where clients of `region` read it."""
+        """Return the key's read replicas for clients of `region`, in the newest ring that any node uses."""
         return self.rings.replicas(stored_key, region)
 
     def _homes_of(self, number: int, stored_key: bytes) -> tuple[int, ...]:
-        """Who keeps a key by the ring that this member goes by."""
+        """Return the key's replicas in the ring that this member uses."""
         node = self.machines[number].node
         if node is None:
             return self.rings.write_replicas(stored_key)
@@ -505,15 +510,15 @@ class Cluster:
 
     @property
     def ring(self) -> StagedRing:
-        """The newest that any node goes by."""
+        """The newest ring that any node uses."""
         return self.rings.ring
 
     def _known(self, number: int, stored_key: bytes) -> VersionVector | None:
-        """What a disk knows of a key; None if it lost data a moment ago, and had known more."""
+        """Return the clock of a key on this member's disk. None if the disk has recently lost data."""
         return None if self.lost_lately(number, stored_key) else self.copies.knows(number, stored_key)
 
     def lost_lately(self, number: int, stored_key: bytes) -> bool:
-        """Did this disk lose everything, or this key, not longer ago than a message may be under way?"""
+        """True if this disk lost the key, or everything, so recently that older messages may still be in flight."""
         machine = self.machines[number]
         damaged_us = machine.damaged.get(stored_key, (-LOSS_REACH_US, b""))[0]
         lost_us = machine.lost_us if machine.lost_us >= 0 else -LOSS_REACH_US
@@ -531,7 +536,7 @@ def add_counts(sums: dict[str, int], counts: Mapping[str, int]) -> None:
 
 
 def counters_of(node: Node) -> dict[str, int]:
-    """Event → how often this incarnation of a node has counted it."""
+    """Return the event counters of this node's current process."""
     return node.ports.counters
 
 

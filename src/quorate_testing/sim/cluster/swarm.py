@@ -1,8 +1,7 @@
-"""What each seed chooses by itself: the size of its cluster, the options of its nodes, the properties of its buckets.
+"""Chooses a seed's configuration: the cluster's size, the nodes' options and the buckets' settings.
 
-Swarm testing: a run with one fixed configuration, or with everything switched on, hides what other mixtures would show.
-So every seed draws its own, from a stream of its own; what `SimOptions` names is not drawn. Which faults occur, and how
-often, is drawn in `faults`; who asks what, and how hurried, in `workload` and `client`.
+This is swarm testing. One fixed configuration, or one with everything enabled, hides bugs that other combinations
+expose. So each seed draws every setting that `SimOptions` leaves open. The faults and the clients draw their own.
 """
 
 from __future__ import annotations
@@ -28,14 +27,14 @@ from quorate_testing.sim.base.random_streams import SeededRng, Streams
 CLIENTS_MIN, CLIENTS_MAX = 3, 8
 PARTITIONS: tuple[int, ...] = (16, 32, 32, 64)
 MEMBERS_ON_SHARED_HOSTS_MIN = 5
-"""With fewer members, two on each host, there were not as many hosts as replicas."""
+"""With two members on each host, a smaller cluster would have fewer hosts than replicas."""
 NODES: tuple[int, ...] = (3, 4, 5, 5, 5, 6, 7)
 ELEMENTS_SHARE = 0.2
-"""Of the seeds that have clients which count and change sets, if the options do not ask for them."""
+"""Share of seeds that add clients of counters and sets, if the options request none."""
 BURSTS_SHARE = 0.3
-"""Of the seeds in which requests come in bursts, and even a single one makes a batch."""
+"""Share of seeds in which requests come in bursts, and even a single request is batched."""
 REGIONS_SHARE = 0.2
-"""Of the seeds whose members are in several regions."""
+"""Share of seeds with several regions."""
 REGION_NODES: tuple[int, ...] = (1, 2, 3, 3, 3)
 DISTANCES_MS = (20.0, 150.0)
 CALM_MS = 3_000
@@ -44,13 +43,13 @@ GRACES_MS = (HOURS_MS // 6, 24 * HOURS_MS)
 EXCHANGE_INTERVALS_MS = (2_000, 10_000)
 SWEEP_INTERVAL_MS = 6_000
 COLLECT_QUIET_MS = 8_000
-"""Longer than the deadlines of the simulated clients and of hints: no message is under way for longer."""
+"""Longer than the timeouts of the simulated clients and of hints, so no message stays in flight for longer."""
 HOMES_AWAITED_MS = (HOURS_MS, 3_000)
 JOURNALS_BYTES = (8_192, 65_536, NodeOptions().journal_bytes_max)
 CACHES_BYTES = (64 * MIB, 64 * MIB, 16 * KIB)
 """In some seeds nodes read nearly everything from their disks."""
 WHOLE_RECORDS_BYTES = (0, 200, 4 * KIB)
-"""From which size on replicas get only what has changed. Records are small here, so the usual limit changes nothing."""
+"""Above this record size, replicas receive only the changes. Simulated records are too small for the default limit."""
 
 
 class Choices(msgspec.Struct, frozen=True):
@@ -60,18 +59,18 @@ class Choices(msgspec.Struct, frozen=True):
     defaults: BucketProperties
     options_of_nodes: NodeOptions
     next_day: bool
-    """Does `grace` pass once after everything has healed?"""
+    """True if `grace` elapses once after the cluster has healed."""
     calm_ms: int
     """How long clients go on after the faults have stopped."""
     strict_buckets: tuple[bytes, ...]
     last_write_wins: tuple[bytes, ...]
-    """The buckets with that resolution; the others keep siblings."""
+    """The buckets that use last-write-wins. The others keep siblings."""
     clients: int
     skewed: bool
-    """Are some keys used more often than others?"""
+    """True if some keys are used more often than others."""
     large_values: bool
     all_replicas: int
-    """Clients that change lifetimes."""
+    """Number of clients that change TTLs."""
     layout: Layout
     cell_clients: int = 0
     register_clients: int = 0
@@ -80,11 +79,11 @@ class Choices(msgspec.Struct, frozen=True):
     every_region: tuple[bytes, ...] = ()
     """Buckets with w=each."""
     grows: bool = False
-    """Does the cluster begin as one node, and get its copies with its hosts?"""
+    """True if the cluster starts as one node, and adds replicas as hosts join."""
 
     @property
     def table(self) -> BucketTable | None:
-        """What buckets declare at first, if that is not `defaults` for all."""
+        """Return the initial bucket settings, or None if all buckets use `defaults`."""
         if not self.grows:
             return None
         return BucketTable(copies_for(1), BucketSettings(durability=self.defaults.durability))
@@ -139,7 +138,7 @@ def choose(streams: Streams, options: SimOptions) -> Choices:
 
 
 def _changing(streams: Streams, options: SimOptions, regions: bool) -> tuple[tuple[bytes, ...], bool]:
-    """(buckets whose n, r and w change, does the cluster grow from one node?)"""
+    """Return the buckets whose n, r and w change, and whether the cluster grows from one node."""
     kinds = enabled(options.faults, streams)
     if PROPERTIES not in kinds:
         return (), False
@@ -148,7 +147,7 @@ def _changing(streams: Streams, options: SimOptions, regions: bool) -> tuple[tup
 
 
 def _regions(rng: SeededRng, options: SimOptions) -> tuple[tuple[int, ...], tuple[float, ...]]:
-    """(how many members each region has, how far they are apart); nothing, if there is one."""
+    """Return the number of members in each region, and the latencies between regions. Empty for a single region."""
     several, count = rng.chance(REGIONS_SHARE), rng.choice((2, 2, 3))
     if options.regions or options.nodes or options.mutant:
         several, count = options.regions > 1, options.regions
@@ -163,13 +162,14 @@ def _layout(rng: SeededRng, nodes: int, wants_workers: bool) -> Layout:
 
 
 def durability_of(streams: Streams, options: SimOptions) -> Durability:
-    """For the mixed and buckets workloads. Their blackouts take unsynced writes only with `fsync`."""
+    """Choose the durability for the mixed and buckets workloads. Their blackouts drop unsynced writes only with
+    `fsync`."""
     needs_syncs = BLACKOUT in options.faults and streams.stream("options", "durability").chance(0.7)
     return options.durability or ("fsync" if needs_syncs else "os")
 
 
 def has_bursts(streams: Streams, options: SimOptions) -> bool:
-    """A planted bug is either in batches or in single requests, and its hunt runs the code that has it."""
+    """True if requests come in bursts. A planted bug in batches, or in single requests, forces the matching choice."""
     if options.mutant:
         return "batch" in options.mutant
     return streams.stream("options", "batches").chance(BURSTS_SHARE)

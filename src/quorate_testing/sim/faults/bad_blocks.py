@@ -1,7 +1,7 @@
-"""A fault as RocksDB has it: a block of neighbouring keys becomes unreadable.
+"""Makes a block of neighbouring keys unreadable, as can happen in RocksDB.
 
-Reads and scans that reach the block fail. Some writes later a merge of tables meets it, and then all writes fail. The
-node's process notices either, stops, and starts again on a store without the block (`server.directory.healing`).
+Reads and scans that reach the block fail. A few writes later, a compaction reaches it, and then all writes fail. The
+process notices either failure, and restarts on a store without the block (`server.directory.healing`).
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from quorate_testing.sim.machine.disk import BadBlock
 
 CHECK_INTERVAL_MS = 1_000.0
 BLOCK_KEYS = (1, 4, 16, 1_000)
-"""The last stands for a whole table."""
+"""Possible numbers of keys in a bad block. The largest represents a whole table."""
 
 
 class BadBlocks:
-    """Each injector returns what it did, or "" if it did nothing."""
+    """Injects bad blocks. Each injector returns a description of its fault, or "" if it did nothing."""
 
     def __init__(self, scene: Scene) -> None:
         self._scene = scene
@@ -27,7 +27,7 @@ class BadBlocks:
         return {BAD_BLOCK: self._break}
 
     def heal(self, number: int) -> None:
-        """Rebuild this machine's store if it has a bad block. Its process is stopped then."""
+        """If this machine has a bad block, stop its process and rebuild its store."""
         cluster = self._scene.cluster
         machine = cluster.machines[number]
         if machine.disk.bad_block is not None:

@@ -1,8 +1,8 @@
-"""Changes of a bucket: an operator who sets n, r, w, conflicts and placement while everything else goes wrong.
+"""A simulated operator who changes a bucket's n, r, w, conflicts and placement during other faults.
 
-He asks any node, and does not wait for the answer. What he chooses lets reads meet writes (R+W>N), so that no read may
-miss what was acknowledged before, with whatever n, r and w. If there is a bucket without
-conflicts, he changes its n as well. Some of his orders are refused because a plan is under way.
+The operator sends each change to a random node, and does not wait for the reply. Every setting has R+W>N, so no read
+may miss an acknowledged write. The n of the `conflicts=none` bucket changes too. Some changes are refused because a
+plan is in progress.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from quorate_testing.sim.faults.schedule import Faults
 
 N_MAX: Final = 4
 REGISTERS_SHARE: Final = 0.4
-"""Of the orders, where there is a bucket without conflicts: they change its n."""
+"""Share of changes that set the n of the `conflicts=none` bucket, if there is one."""
 
 
 class Tuning:
-    """The operator. `counts` tells what became of his orders."""
+    """Changes bucket settings at random times. `counts` has the outcomes."""
 
     def __init__(self, cluster: Cluster, faults: Faults, streams: Streams, registers: bool) -> None:
-        """`registers`: there are clients of a bucket without conflicts."""
+        """`registers` is true if clients use the `conflicts=none` bucket."""
         self._registers = registers
         self._cluster = cluster
         self._faults = faults
@@ -43,7 +43,7 @@ class Tuning:
             self._schedule()
 
     def stop(self) -> None:
-        """No new orders. A plan that is under way goes on."""
+        """Make no more changes. A plan in progress continues."""
         self._running = False
 
     def _schedule(self) -> None:
@@ -80,11 +80,11 @@ class Tuning:
         node.set_bucket(bucket, changes, replied)
 
     def _other_n(self, rng: SeededRng) -> dict[str, str]:
-        """With fewer than three replicas none may forget anything, so that is rare."""
+        """Choose a new n. An n below three is rare, because then no replica may lose data."""
         return {"n": str(min(rng.choice((1, 2, 3, 3, 3, 4, 5)), len(self._cluster.ring.members)))}
 
     def _changes(self, rng: SeededRng) -> dict[str, str]:
-        """What to set: another quorum that overlaps, or the other way with conflicts."""
+        """Choose the next change: other overlapping quorums, or another `conflicts` setting."""
         metadata = self._cluster.rings.newest.metadata
         if rng.chance(0.4):
             one_kept = metadata.buckets.properties(BUCKET_CHANGING).conflicts == "lww"

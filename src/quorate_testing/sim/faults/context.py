@@ -1,18 +1,18 @@
-"""The scene of all faults: the cluster that they strike, the transcript that tells of them, and what may be lost.
+"""The context that all faults share: the cluster, the trace, and the rules for which data a fault may destroy.
 
-Faults stay within what the store promises. Which of them may take data is settled by asking the cluster first whether
-every acknowledged write would survive on another disk:
-- a killed process loses nothing, in either durability mode, and is always allowed;
-- a lost machine loses what was not synced: always allowed with durability `fsync`, which promises to survive just
-  that; with `os` only while the acknowledged writes among it are on other disks;
-- a wiped disk is allowed only while others hold all that it held;
-- so is a flipped bit, for the one record that it is in;
-- a key without conflicts is decided by a majority of its replicas, so only one of them at a time may forget its votes;
-- a disk that fails takes nothing that was acknowledged as synced, and is always allowed. After a failed sync nobody
-  knows what of the rest is stored: losing some of it is a loss of power.
+Faults stay within what the store guarantees. Before a fault destroys data, it checks that every acknowledged write
+survives on another disk:
 
-Every fault that happens has a name, and draws all that it needs from a stream of that name. So a run without one of
-them differs by nothing but what follows from that: how a failing run is made smaller.
+- Killing a process loses nothing in either durability mode, and is always allowed.
+- A power cut loses unsynced data. It is always allowed with `fsync`. With `os`, it is allowed only if other disks have
+  the acknowledged writes.
+- Wiping a disk, or flipping a bit of a record, is allowed only if other disks have the same data.
+- A `conflicts=none` key needs a majority of its replicas, so only one at a time may lose its votes.
+- A failing disk loses no synced data, and is always allowed. Losing unsynced data after a failed sync counts as a power
+  cut.
+
+Each injected fault has a name, and draws from a random stream of that name. Skipping one fault therefore changes only
+its consequences, which lets a failing run be shrunk.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from quorate_testing.sim.base.trace import KIND_FAULT, Trace
 from quorate_testing.sim.cluster.cluster import Cluster
 
 REPLICAS_MIN = 3
-"""With fewer, a majority are all of them: none may forget anything."""
+"""With fewer replicas, a majority is all of them, so none may lose data."""
 
 
 class Occurrence:
-    """One fault of a run: its name, and the stream of all that it draws."""
+    """One injected fault: its name and its random stream."""
 
     __slots__ = ("name", "rng")
 
@@ -42,7 +42,7 @@ class Occurrence:
 
 
 Injector = Callable[[Occurrence], str]
-"""Does a fault, drawing all that it needs, and says what it did; "" if it did nothing."""
+"""Injects a fault, and returns its description, or "" if it did nothing."""
 
 
 class Stakes(NamedTuple):
@@ -54,16 +54,16 @@ class Stakes(NamedTuple):
     register_names: Iterable[tuple[bytes, bytes]]
     """(bucket, key) of the keys in `conflicts=none` buckets that were used."""
     any_name: Callable[[SeededRng], tuple[bytes, bytes]]
-    """Draws one of the keys that clients use."""
+    """Returns a random key that clients use."""
 
 
 class Scene:
-    """What every kind of fault needs. `running`: faults may happen, and those that last end by themselves."""
+    """The state and helpers that all faults share. While `running`, faults may start, and end on their own timers."""
 
     def __init__(
         self, cluster: Cluster, stakes: Stakes, streams: Streams, trace: Trace, skipped: Collection[str]
     ) -> None:
-        """`skipped`: names of faults that are not to happen."""
+        """`skipped` has the names of faults to leave out."""
         self.cluster = cluster
         self.history, self.promised, self.register_names, self._any_name = stakes
         self._streams = streams
@@ -73,25 +73,25 @@ class Scene:
         self.enabled: Collection[str] = ()
         """The kinds that may happen in this run."""
         self.power_promised = cluster.defaults.durability == "fsync"
-        """Does an acknowledged write survive a loss of power by itself?"""
+        """True if acknowledged writes survive a power cut without help from other replicas."""
         self.may_forget: Callable[[int], bool] = lambda number: True
-        """May the store of this member forget what it has voted for?"""
+        """Returns True if this member may lose its votes."""
         self.counts: dict[str, int] = {}
         self.happened: dict[str, bool] = {}
-        """Names of the faults that have done something, in their order."""
+        """Names of the faults that had an effect, in order."""
 
     def occurrence(self, name: str) -> Occurrence | None:
-        """The fault of this name; None if it is left out."""
+        """Return the fault with this name, or None if it is skipped."""
         return None if name in self._skipped else Occurrence(name, self._streams.stream("fault", name))
 
     def note(self, fault: Occurrence | None, kind: str, what: str) -> None:
-        """`fault` did something, or (None) the run itself did."""
+        """Record an action of `fault` in the trace. None means an action of the run itself."""
         if fault is not None:
             self.happened[fault.name] = True
         self._tell(fault, kind, what)
 
     def withheld(self, fault: Occurrence, kind: str, why: str) -> None:
-        """`fault`, or this part of it, did nothing."""
+        """Record that `fault`, or a part of it, was not injected, and why."""
         self._tell(fault, f"{kind} withheld", why)
 
     def _tell(self, fault: Occurrence | None, kind: str, what: str) -> None:
@@ -100,21 +100,21 @@ class Scene:
         self._trace.event(self.cluster.loop.now_us, 0, KIND_FAULT, line.encode(), lambda: f"FAULT  {line}")
 
     def later(self, delay_ms: float, undo: Callable[[], None]) -> None:
-        """Undo a fault after a while, unless the end of all faults has undone everything before."""
+        """Undo a fault after `delay_ms`, unless all faults have ended by then."""
         self.cluster.loop.after_ms(delay_ms, lambda: undo() if self.running else None)
 
     def victim(self, rng: SeededRng) -> int:
-        """A member whose process runs; 0 if there is none."""
+        """Return a random member whose process is running, or 0 if there is none."""
         machines = self.cluster.machines
-        wanted = rng.sample(list(machines), len(machines))  # Drawn before it is known who runs: see above.
+        wanted = rng.sample(list(machines), len(machines))  # Draw first, so the draws do not depend on who is running.
         return next((number for number in wanted if machines[number].up), 0)
 
     def any_key(self, rng: SeededRng) -> bytes:
-        """The storage key of one of those that clients use."""
+        """Return the storage key of a random key that clients use."""
         return self.cluster.locate(*self._any_name(rng))
 
     def block(self, pairs: Sequence[tuple[int, int]], for_ms: float) -> None:
-        """Block these links, those that are not blocked yet, for a while."""
+        """Block these links for `for_ms`, except those that are already blocked."""
         network = self.cluster.network
         fresh = [(source, target) for source, target in pairs if not network.links[source, target].blocked]
         for source, target in fresh:
@@ -127,10 +127,11 @@ class Scene:
 
         self.later(for_ms, heal)
 
-    # What may be lost.
+    # Which data a fault may destroy.
 
     def can_lose_disk(self, victim: int) -> bool:
-        """Would every acknowledged write survive, and the cluster still decide?"""
+        """True if every acknowledged write would survive the loss of this disk, and the cluster could still decide
+        rings."""
         if self._another_is_emptied(victim):
             return False
         return self.may_forget(victim) and self.can_lose(victim, wiped=True, others_may_lose_unsynced=self.unsynced_too)
@@ -150,7 +151,8 @@ class Scene:
         )
 
     def _another_is_emptied(self, victim: int) -> bool:
-        """After transactions, two lost disks need an operator even if their nodes share none of the keys in use."""
+        """True if another node's disk was wiped. After transactions, two lost disks need an operator, even if the nodes
+        share no keys."""
         machines = [self.cluster.machines[number] for number in self.cluster.present()]
         if not any(one.node is not None and one.node.storage.registers.traced.may_have_any() for one in machines):
             return False
@@ -158,11 +160,11 @@ class Scene:
 
     @property
     def unsynced_too(self) -> bool:
-        """May the other disks lose what they have not synced without anybody asking whether they may?"""
+        """True if the other disks can lose their unsynced data at any time, so only their synced data counts."""
         return self.power_promised and any(kind in self.enabled for kind in ("power", DISK_ERROR, BLACKOUT, REBOOT_TWO))
 
     def lose_power(self, victim: int, fault: Occurrence) -> bool:
-        """Stop a member's machine, with some of what was not synced lost, if that is allowed now."""
+        """Cut a member's power and drop some of its unsynced data, if that is allowed now."""
         cluster = self.cluster
         if not self.may_forget(victim):
             self.withheld(fault, "power", f"the others could not decide before n{victim} votes again")
@@ -188,7 +190,8 @@ class Scene:
         return self.cluster.copies.can_lose(clocks, victim, wiped, others_may_lose_unsynced)
 
     def _registers_stand(self, victim: int, only_key: bytes | None) -> bool:
-        """Do all replicas of keys without conflicts but `victim` know what they have voted for, and are they enough?"""
+        """True if enough other replicas of `conflicts=none` keys still have their votes for `victim` to lose its
+        own."""
         cluster = self.cluster
         keys = [cluster.locate(*name) for name in self.register_names]
         if only_key is not None:
@@ -200,7 +203,7 @@ class Scene:
 
 
 def _votes_on(cluster: Cluster, number: int, keys: Sequence[bytes]) -> bool:
-    """Does this member know what it has accepted and promised of these keys without conflicts?"""
+    """True if this member still has its promises and accepted values for these `conflicts=none` keys."""
     machine = cluster.machines[number]
     if machine.votes_lost and machine.ready and machine.node is not None and cluster.remembers(number):
         registers = machine.node.storage.registers

@@ -1,12 +1,12 @@
-"""Days: the wall clocks of all machines move on together while hardly any other time passes.
+"""Skips days: all wall clocks jump forward together, while hardly any virtual time passes.
 
-What is bound to `grace` cannot be met in a virtual minute. So time is skipped: the clients rest until nothing is under
-way that a day would have ended, and then every wall clock jumps by the same amount. In most stories somebody is away
-meanwhile, for just below or just above `grace`: one node, a rack, or all but one; killed, stopped, or running and cut
-off from the others. Clients go on between two jumps, and delete what those who are away still have.
+A virtual minute cannot test behaviour that depends on `grace`. So the clients pause until no request is in flight, and
+then every wall clock jumps by the same amount. In most scenarios, some nodes are away for just below or just above
+`grace`: one node, a rack, or all but one. They are killed, stopped or partitioned. Between two jumps, clients delete
+values that the absent nodes still hold.
 
-Nothing may be lost by that, and nothing may come back. A story waits only until no process is
-paused, since a message in its memory would be a day old and not know it.
+No write may be lost, and no deleted value may reappear. A jump waits until no process is paused, because a message in
+its memory would become a day old without notice.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.faults.context import Stakes
 
 QUIET_MS = 6_000
-"""Longer than any deadline between nodes, and than a broken connection stays unnoticed."""
+"""Longer than any timeout between nodes, and than the time to notice a broken connection."""
 POLL_MS = 250
 PATIENCE_POLLS = 80
 CALM_MS = 30_000
-"""As long as it takes to find what is dead, to prove it and to remove it."""
+"""Long enough to find tombstones, prove that they can go, and remove them."""
 AROUND_MS = 90_000
-"""Just below and just above `grace`: further off than clocks may be apart."""
+"""The margin below and above `grace`. It exceeds the maximum clock skew."""
 
 
 class Clients(Protocol):
-    """What faults need from a workload."""
+    """The part of a workload that faults use."""
 
     def stakes(self) -> Stakes: ...
 
@@ -37,13 +37,13 @@ class Clients(Protocol):
         """Send no new requests until `resume`."""
 
     def quiet(self) -> bool:
-        """True if the clients rest, and no request is under way."""
+        """True if the clients are paused, and no request is in flight."""
 
     def resume(self) -> None: ...
 
 
 class Days:
-    """One story at a time."""
+    """Runs scenarios in which days pass, one at a time."""
 
     def __init__(self, cluster: Cluster, workload: Clients) -> None:
         self._cluster = cluster
@@ -53,18 +53,18 @@ class Days:
         self._rng: SeededRng | None = None
         self._generation = 0
         self._cut: list[tuple[int, int]] = []
-        """Links that are blocked by the story: (source, target)."""
+        """The (source, target) links that the scenario has blocked."""
         self.running = False
-        """A story is being told."""
+        """True while a scenario is running."""
         self.skipping = False
-        """Other faults must wait."""
+        """True while time is being skipped. Other faults must wait."""
 
     def begin(
         self, rng: SeededRng, note: Callable[[str, str], None], afterwards: Callable[[], None] | None = None
     ) -> str:
-        """Tell a story; returns what it will be, in words. `note(kind, what)` tells of what comes of it.
+        """Start a scenario, and return its description. `note(kind, what)` records its later steps.
 
-        `afterwards` is called when everybody is back and what was deleted before has been collected.
+        `afterwards` is called when all nodes are back, and earlier tombstones have been collected.
         """
         assert not self.running
         self._note = note
@@ -82,9 +82,9 @@ class Days:
         return f"{total_ms // 1000} s in {len(steps)} steps, {f'{names} {how}' if away else 'all present'}"
 
     def _choose_absent(self, rng: SeededRng) -> list[int]:
-        """Nobody, one, those of one region or zone, or any others; somebody is always left."""
+        """Choose the absent nodes: none, one, a region or zone, or a random set. At least one node stays."""
         machines = self._cluster.machines
-        drawn = rng.sample(list(machines), len(machines))  # Drawn before it is known who runs.
+        drawn = rng.sample(list(machines), len(machines))  # Draw first, so the draws do not depend on who is running.
         how, share = rng.random(), rng.random()
         up = [number for number in drawn if machines[number].up]
         if how < 0.2 or len(up) < 2:
@@ -118,7 +118,7 @@ class Days:
         return "stopped" if stopped else "killed"
 
     def abandon(self) -> None:
-        """No further steps; whoever was kept away may come back."""
+        """End the scenario, and let the absent nodes return."""
         self._generation += 1
         self._end()
 
@@ -141,7 +141,7 @@ class Days:
         self._await_quiet(steps, away, PATIENCE_POLLS, QUIET_MS // POLL_MS)
 
     def _await_quiet(self, steps: list[int], away: list[int], polls: int, quiet: int) -> None:
-        """Wait until clients have rested for `quiet` polls, and nobody else is down or paused."""
+        """Wait until the clients have been idle for `quiet` polls, and only the absent nodes are down or paused."""
         if polls and (not self._workload.quiet() or not self._others_run(away)):
             self._after(POLL_MS, lambda: self._await_quiet(steps, away, polls - 1, QUIET_MS // POLL_MS))
         elif polls and quiet:
@@ -171,12 +171,13 @@ class Days:
         self._workload.resume()
         assert self._rng is not None
         pause_ms = self._rng.uniform(500.0, 8_000.0)
-        if self._cluster.layout.regions:  # Long enough to collect without those who are away, if that were possible.
+        # Long enough to collect tombstones without the absent nodes, if that were allowed.
+        if self._cluster.layout.regions:
             pause_ms *= 4
         self._after(pause_ms, (lambda: self._rest(left, away)) if left else lambda: self._come_back(away))
 
     def _come_back(self, away: list[int]) -> None:
-        """All of them, as soon as their disks are whole."""
+        """Bring back the absent nodes, as soon as their disks work."""
         machines = self._cluster.machines
         if any(machines[number].disk.failing for number in away):
             self._after(POLL_MS, lambda: self._come_back(away))

@@ -1,15 +1,14 @@
-"""Faults of disks that fail: full, read-only, or with errors on reads, writes or syncs.
+"""Makes disks fail: full, read-only, or with errors on reads, writes or syncs.
 
-A node whose disk fails fences itself and acknowledges nothing any more, and no healing lifts that: an operator has to
-mend the disk and to restart the process. So he does here at the end of each fault, in any way that a process can end.
-After a failed sync he may also have to reset the machine, and the system drops the pages that it could not write:
-that is a loss of power, and allowed when one is.
+A node whose disk fails fences itself until an operator repairs the disk and restarts the process. Each fault ends with
+such a restart. After a failed sync, the machine may also reboot and drop the pages that it could not write. That counts
+as a power cut, and follows the same rules.
 
-A disk that is only nearly full is another matter: the node refuses writes by itself before the first one fails, and
-takes them again when there is room. That goes on without a restart, unless the disk becomes quite full meanwhile.
+A nearly full disk is different. The node refuses writes before one fails, and accepts them again when there is room. It
+needs no restart, unless the disk fills up completely.
 
-While a disk fails no store can be opened on it, so a process that dies meanwhile stays down until the end of the
-fault. What cannot be read is a failure of the machine as a whole here, and not of single records (`BIT_FLIP`).
+No store can be opened on a failing disk, so a process that dies stays down until the fault ends. Read errors affect the
+whole disk here. `BIT_FLIP` damages single records.
 """
 
 from __future__ import annotations
@@ -25,11 +24,11 @@ INPUT_OUTPUT_ERROR = "EIO: input/output error; replace the disk, then start the 
 READ_ONLY_FILE_SYSTEM = "EROFS: the file system is read-only; remount it, then restart the node"
 WRITES: tuple[Operation, ...] = ("write", "sync")
 BROKEN: tuple[tuple[Operation, ...], ...] = (WRITES, WRITES, ("sync",), ("sync",), ("get",), ("get", "write", "sync"))
-"""What fails in a disk with errors."""
+"""The possible sets of operations that fail on a disk with errors."""
 
 
 class FailingDisks:
-    """Each injector returns what it did, or "" if it did nothing."""
+    """Injects disk failures. Each injector returns a description of its fault, or "" if it did nothing."""
 
     def __init__(self, scene: Scene) -> None:
         self._scene = scene
@@ -39,14 +38,14 @@ class FailingDisks:
         return {DISK_FULL: self._full, DISK_ERROR: self._error, READ_ONLY: self._read_only}
 
     def heal(self, number: int) -> None:
-        """This machine's disk is healthy, and its process no longer one that it was broken under."""
+        """Repair this machine's disk, and end a process that has seen it fail."""
         machine = self._scene.cluster.machines[number]
         machine.disk.repair()
         if machine.broken and not machine.gone:
             self._scene.cluster.kill(number)
 
     def _victim(self, fault: Occurrence) -> Machine | None:
-        """A machine that runs and that no such fault is upon."""
+        """Return a running machine whose disk is not already failing."""
         number = self._scene.victim(fault.rng)
         machine = self._scene.cluster.machines.get(number)
         if machine is None or machine.gone or machine.disk.failing or machine.broken or machine.disk.filled:
@@ -54,7 +53,7 @@ class FailingDisks:
         return machine
 
     def _full(self, fault: Occurrence) -> str:
-        """Nearly full, quite full, or first the one and then the other."""
+        """Make a disk nearly full, completely full, or first one and then the other."""
         rng = fault.rng
         nearly, quite = rng.choice(((True, False), (False, True), (True, True)))
         free = rng.uniform(0.0, 0.019)
@@ -98,7 +97,7 @@ class FailingDisks:
         return f"n{machine.number} {', '.join(operations)}: {why}"
 
     def _end(self, machine: Machine, fault: Occurrence) -> None:
-        """The disk is mended, and its process restarted if that has failed on it."""
+        """Repair the disk, and restart its process if that has seen a failure."""
         scene, number, rng = self._scene, machine.number, fault.rng
         machine.disk.repair()
         how = rng.choice(("stop", "kill", "power"))

@@ -1,9 +1,8 @@
-"""Faults of hardware: clocks that jump, disks that are slow, and bits that flip on them.
+"""Injects hardware faults: clock jumps, slow disks and bit flips.
 
-A bit flips in what a node is promised to survive: in records, which come back from other replicas;
-in hints, which count as lost; in hash trees that wait for the next start, which are made anew. Never in the documents
-that a node cannot do without, its counter of epochs and its ledger of rings: it refuses to start then, and says why,
-and its operator replaces the disk. That is a wipe, which is a kind of its own.
+Bits flip only where a node must recover. Records are restored from other replicas, hints count as lost, and saved hash
+trees are rebuilt. Bits never flip in the epoch counter or the ledger of rings. A node would then refuse to start and
+its operator would replace the disk, which the wipe fault covers.
 """
 
 from __future__ import annotations
@@ -18,18 +17,18 @@ CLOCK_JUMPS_MS = (50, 2_000, 30_000, 600_000, 3_600_000, 13 * 3_600_000)
 
 
 class HardwareFaults:
-    """Each injector returns what it did, or "" if it did nothing."""
+    """Injects hardware faults. Each injector returns a description of its fault, or "" if it did nothing."""
 
     def __init__(self, scene: Scene) -> None:
         self._scene = scene
         self._jumped_ms: dict[int, int] = {}
-        """Member → how far its wall clock is off, by the jumps that have not been taken back."""
+        """The offset of each member's wall clock, from jumps that have not been undone."""
 
     def injectors(self) -> dict[str, Injector]:
         return {"clock jump": self._clock_jump, "slow disk": self._slow_disk, BIT_FLIP: self._bit_flip}
 
     def heal(self, number: int) -> None:
-        """The disk and the clocks of this machine are healthy."""
+        """Restore this machine's disk speed and clocks."""
         self._scene.cluster.machines[number].disk.recover()
         self._jump(number, -self._jumped_ms.get(number, 0))
 
@@ -46,7 +45,7 @@ class HardwareFaults:
         self._scene.cluster.jump(number, by_ms)
 
     def _slow_disk(self, fault: Occurrence) -> str:
-        """One disk, or all of them, as on shared storage."""
+        """Slow down one disk, or all of them, as on shared storage."""
         rng = fault.rng
         numbers = self._scene.cluster.present()
         slow = numbers if rng.chance(0.4) else [rng.choice(numbers)]
@@ -63,7 +62,7 @@ class HardwareFaults:
         return f"{slow}, a sync takes {mean_ms} ms"
 
     def _bit_flip(self, fault: Occurrence) -> str:
-        """Damage a record, a hint, or a hash tree that waits for the next start."""
+        """Damage a record, a hint or a saved hash tree."""
         rng, cluster = fault.rng, self._scene.cluster
         who, share, place, bit = rng.random(), rng.random(), rng.random(), rng.below(1 << 20)
         numbers = cluster.present()
@@ -92,7 +91,7 @@ class HardwareFaults:
         return [key for key in self._scene.cluster.machines[number].disk.keys[Space.META] if key.startswith(TREES)]
 
     def _may_damage(self, number: int, stored_key: bytes) -> bool:
-        """Not the last undamaged record, or hint, that holds something acknowledged. Nor a key's only replica."""
+        """False for the last intact copy of an acknowledged write, and for a key's only replica."""
         if all(len(side) == 1 for side in self._scene.cluster.rings.newest.placement(stored_key).sides):
             return False
         unsynced_too = self._scene.unsynced_too

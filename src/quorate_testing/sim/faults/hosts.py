@@ -15,11 +15,11 @@ from quorate_testing.sim.faults.processes import ProcessFaults
 
 SHORT_ABSENCE_MS: Final = (20.0, 2_000.0)
 LONG_ABSENCE_MS: Final = (15_000.0, 30_000.0)
-"""Often long enough that the other voters go on without the absent one."""
+"""Often long enough for the other voters to continue without the absent node."""
 
 
 class HostFaults:
-    """Each injector returns what it did, or "" if it did nothing."""
+    """Injects host faults. Each injector returns a description of its fault, or "" if it did nothing."""
 
     def __init__(self, scene: Scene, processes: ProcessFaults) -> None:
         self._scene = scene
@@ -49,7 +49,8 @@ class HostFaults:
         return self._cut_power(fault.rng.sample(members, 2), fault, first_stays_off=True)
 
     def _cut_power(self, victims: list[int], fault: Occurrence, first_stays_off: bool) -> str:
-        """Not while a store is being filled: together with a lost disk, a power failure needs an operator."""
+        """Cut the victims' power, unless a store is bootstrapping: a power cut on top of a lost disk needs an
+        operator."""
         scene, cluster = self._scene, self._cluster
         if cluster.bootstrap() or not all(map(cluster.remembers, cluster.awaited())):
             return ""
@@ -101,7 +102,7 @@ class HostFaults:
         scene.note(fault, "disks of workers lost" if len(workers) > 1 else "wipe", f"{workers}")
 
     def _any_host(self, fault: Occurrence) -> list[int]:
-        """The workers of a host on which a process runs; empty if there is none."""
+        """Return the workers of a random host with a running process. Empty if there is none."""
         machines, victim = self._cluster.machines, self._scene.victim(fault.rng)
         if not victim or machines[victim].gone:
             return []

@@ -1,4 +1,4 @@
-"""Faults of links: blocked in one direction or in both, flapping, slow, losing, doubling or reordering frames."""
+"""Injects link faults: blocks in one or both directions, flapping, delay, loss, duplication and reordering."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
 
 
 class LinkFaults:
-    """Each injector returns what it did."""
+    """Injects link faults. Each injector returns a description of its fault."""
 
     def __init__(self, scene: Scene) -> None:
         self._scene = scene
@@ -30,11 +30,11 @@ class LinkFaults:
         return {kind: self._unless_alone(inject) for kind, inject in found.items()}
 
     def _unless_alone(self, inject: Injector) -> Injector:
-        """A cluster that begins as one node has no links yet."""
+        """Skip the fault while the cluster has only one node, and so no links."""
         return lambda fault: inject(fault) if len(self._scene.cluster.present()) > 1 else ""
 
     def heal(self) -> None:
-        """All links are open and healthy."""
+        """Unblock all links, and reset their delay and loss."""
         network = self._scene.cluster.network
         for (source, target), link in network.links.items():
             if link.blocked:
@@ -70,7 +70,7 @@ class LinkFaults:
         return f"n{source} ↛ n{target}"
 
     def _ring(self, fault: Occurrence) -> str:
-        """Everybody reaches only two neighbours, so that every two nodes see another part of the cluster."""
+        """Let each node reach only two neighbours, so that no two nodes see the same part of the cluster."""
         rng = fault.rng
         circle = rng.sample(self._scene.cluster.present(), len(self._scene.cluster.present()))
         size = len(circle)
@@ -79,7 +79,7 @@ class LinkFaults:
         return f"{circle}"
 
     def _bridge(self, fault: Occurrence) -> str:
-        """Two halves that see each other only through one node, which sees everybody."""
+        """Split the cluster into two halves, except for one node that reaches both."""
         rng = fault.rng
         numbers = rng.sample(self._scene.cluster.present(), len(self._scene.cluster.present()))
         bridge, rest = numbers[0], numbers[1:]
@@ -88,7 +88,7 @@ class LinkFaults:
         return f"{side} | n{bridge} | {other}"
 
     def _flap(self, fault: Occurrence) -> str:
-        """Links of one node, or one link, that break and heal again and again."""
+        """Repeatedly block and unblock one link, or all links of one node."""
         rng = fault.rng
         first, second = rng.sample(self._scene.cluster.present(), 2)
         whole = rng.chance(0.4)

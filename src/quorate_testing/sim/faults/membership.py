@@ -1,17 +1,16 @@
-"""Changes of the membership: an operator who lets nodes join, leave and be replaced while everything else goes wrong.
+"""A simulated operator who adds, removes and replaces nodes during other faults.
 
-He asks any node for a plan and commits it there, sometimes two at once at two nodes; aborts some, at once or late;
-gives members another weight, moves them to other addresses, changes a bucket's properties in between; kills a member
-for good and says so; and starts one again that was removed, from its old disk. His nodes die on the way:
-the one that he spoke to, newcomers, and whoever sends or gets a certain message of a plan.
+The operator requests a plan from a random node and commits it there, sometimes two at once on different nodes. The
+operator also aborts plans, changes weights, addresses and bucket settings, declares a member permanently lost, and
+restarts removed members from their old disks. Nodes are killed along the way: the one that took the request, new
+members, and senders or receivers of a plan's messages.
 
-A candidate has no process here, only its `Candidacy`, which is handed to the node that is about to be asked. Its
-machine starts when a decided ring contains it, in time or late.
+A candidate has no process, only a `Candidacy` that is passed to the node that makes the plan. Its machine starts,
+promptly or late, when a decided ring contains it.
 
-What he may do is bounded by what the store promises. A member leaves only while every acknowledged write would survive
-without its disk, and from then on no fault may rely on that: it may be out of reach for as long as the plan takes, and
-nobody waits for it. Not promised, and not judged: writes and reads with less than the bucket's w and r, of which a
-plan's stages know nothing (`metadata.plans.advance`).
+These actions stay within what the store guarantees. A member leaves only if every acknowledged write survives without
+its disk. From then on no fault may rely on that disk, because the plan does not wait for it. Reads and writes below the
+bucket's r and w have no guarantee during a plan, and are not checked (`metadata.plans.advance`).
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ from quorate_testing.sim.registers.metadata import PLANS, OperatorLog
 MEMBERS_MIN = 3
 MEMBERS_MAX = 7
 BUCKET_SPARE = b"spare"
-"""Nobody writes to it; its properties change."""
+"""A bucket without writes, whose settings the operator changes."""
 LIFETIME = "the lifetime of what is in the spare bucket"
 RETRY_MS = 1_500.0
 TRAPS = (
@@ -59,7 +58,7 @@ TRAPS = (
     "StandingReply",
     "GossipStates",
 )
-"""Messages at which somebody may be struck."""
+"""Types of messages that can trigger a fault at their sender or receiver."""
 ACTS = (
     "join",
     "join",
@@ -77,13 +76,13 @@ ACTS = (
 )
 
 REGIONS_SHARE = 0.3
-"""Of the acts, where there are several regions: one of them joins or leaves as a whole."""
+"""Share of actions that add or remove a whole region, if there are several."""
 ACTS_MEANWHILE = ("move", "property", "abort", "revive", "wait", "wait", "wait")
-"""What is mostly done while a plan is under way."""
+"""The usual actions while a plan is in progress."""
 
 
 class Changes:
-    """The operator. `counts` tells what he did, and what became of it."""
+    """Changes the membership at random times. `counts` has the actions and their outcomes."""
 
     def __init__(self, cluster: Cluster, faults: Faults, streams: Streams) -> None:
         self._cluster = cluster
@@ -91,10 +90,10 @@ class Changes:
         self._streams = streams
         self._rng = rng = streams.stream("changes")
         self._named = 0
-        """How many acts have got a name."""
+        """Number of actions that have been named so far."""
         self._mean_interval_ms = rng.uniform(400.0, 3_000.0)
         self._crashes = rng.chance(0.7)
-        """Are nodes struck on purpose, in the midst of plans?"""
+        """True if nodes are crashed on purpose during plans."""
         self._running = False
         self._acts: dict[str, Callable[[Occurrence], None]] = {
             "stopped": self._kill_for_good,
@@ -106,14 +105,14 @@ class Changes:
         }
         self._candidates = Candidates(cluster.layout)
         self._kinds: dict[str, str] = {}
-        """Plan → what kind of change it is."""
+        """The kind of change that each plan makes."""
         self._lost = 0
-        """The member that was killed for good, until it is a member no more."""
+        """The member that was permanently killed and is not yet removed, or 0."""
         self._burnt: list[int] = []
-        """All that were killed for good."""
+        """All members that were permanently killed."""
         self.log = OperatorLog({LIFETIME: 0})
         self._orders: dict[str, int] = {}
-        """Plan → the order that has asked for it."""
+        """The number of the order that requested each plan."""
         self._lifetime_s = 0
         self.removals = 0
         self.violations: list[Violation] = []
@@ -128,12 +127,12 @@ class Changes:
         self._schedule()
 
     def stop(self) -> None:
-        """No new changes. One that is under way goes on, and a member that was killed for good still has to go."""
+        """Start no more changes. A plan in progress continues, and a permanently killed member is still removed."""
         self._running = False
         self._cluster.network.on_deliver = None
 
     def settled(self) -> bool:
-        """Is no plan under way, nobody left to be removed, and no ring voted for that may come to be decided yet?"""
+        """True if no plan is in progress, no member awaits removal, and no proposed ring can still be decided."""
         if self._cluster.ring.transition is not None or self._lost:
             return False
         nodes = [self._cluster.machines[number].node for number in self._cluster.awaited()]
@@ -169,7 +168,7 @@ class Changes:
     # --- plans ---
 
     def _change(self, fault: Occurrence, kind: str) -> None:
-        """Ask any node for a plan, and begin it there."""
+        """Request a plan from a random node, and start it there."""
         rng, ring = fault.rng, self._cluster.ring
         members = [member for member in ring.members if member.number != self._lost]
         size = len(ring.members)
@@ -192,7 +191,7 @@ class Changes:
         self._count(kind, "withheld")
 
     def _change_regions(self, fault: Occurrence) -> None:
-        """A whole region joins or leaves."""
+        """Add or remove a whole region."""
         chosen = region_plan(fault.rng, self._cluster, self._candidates, self._faults.scene.promised)
         if chosen is None or self._lost or self._cluster.copies.leaving:
             self._count("region", "withheld")
@@ -200,12 +199,12 @@ class Changes:
             self._begin(fault, chosen[0], f"region {chosen[0].kind}", *chosen[1], newcomers=chosen[2])
 
     def _may_go(self, number: int) -> bool:
-        """Would every acknowledged write survive without this member?"""
+        """True if every acknowledged write would survive without this member."""
         busy = self._lost or self._cluster.copies.leaving
         return not busy and self._faults.scene.can_lose_disk(number)
 
     def _may_forget(self, number: int) -> bool:
-        """Would enough voters be left that remember, if this one lost its disk? If not, only `force` helps."""
+        """True if enough voters would keep their votes if this one lost its disk. Otherwise only `force` would help."""
         transition = self._cluster.ring.transition
         sides = [list(voters(self._cluster.ring))]
         if transition is not None:
@@ -219,7 +218,7 @@ class Changes:
     def _begin(
         self, fault: Occurrence, change: MembershipChange, kind: str, *leaving: int, newcomers: Sequence[str] = ()
     ) -> None:
-        """`newcomers`: those of a whole region that joins."""
+        """Start a plan for `change`. `newcomers` are the nodes of a joining region."""
         number, node = self._anybody(fault)
         if node is None:
             return
@@ -265,7 +264,7 @@ class Changes:
         self._disturb(fault, number)
 
     def _anybody(self, fault: Occurrence) -> tuple[int, Node | None]:
-        """Any node that takes requests."""
+        """Return a random node that accepts requests."""
         machines = self._cluster.machines
         ready = [number for number, machine in machines.items() if machine.ready and not machine.gone]
         if not ready:
@@ -287,7 +286,7 @@ class Changes:
     def _property(self, fault: Occurrence) -> None:
         _, node = self._anybody(fault)
         if node is not None:
-            self._lifetime_s += 1  # No value twice, so that whoever sees one knows which order it was.
+            self._lifetime_s += 1  # Each value is unique, so it identifies its order.
             log, cluster = self.log, self._cluster
             order = log.invoked(LIFETIME, self._lifetime_s, cluster.loop.now_us, by=fault.name)
 
@@ -298,10 +297,10 @@ class Changes:
             self._faults.scene.note(fault, "membership", "a bucket's property changes")
             node.set_bucket(BUCKET_SPARE, {"ttl": str(self._lifetime_s)}, replied)
 
-    # --- members that die for good, move, or come back ---
+    # --- members that die permanently, move, or return ---
 
     def _kill_for_good(self, fault: Occurrence) -> None:
-        """A machine burns down; some time later its member is removed, or replaced."""
+        """Destroy a machine permanently. Its member is removed or replaced later."""
         ring = self._cluster.ring
         if ring.transition is not None:
             return
@@ -319,14 +318,14 @@ class Changes:
         self._after(fault.rng.uniform(200.0, 4_000.0), lambda: self._remove_lost(fault, victim))
 
     def _remove_lost(self, fault: Occurrence, victim: int) -> None:
-        """Tried until it is no member any more."""
+        """Retry the removal until the victim is no longer a member."""
         ring = self._cluster.ring
         names = {member.number: member.name for member in ring.members}
         if victim not in names:
             return
         self._after(RETRY_MS, lambda: self._remove_lost(fault, victim))
         if ring.transition is not None and victim not in ring.transition.stopped:
-            self._abort(fault)  # It may wait for the dead one.
+            self._abort(fault)  # The plan in progress may be waiting for the dead member.
         elif ring.transition is None and not self._faults.skipping:
             leave = len(names) > MEMBERS_MIN and fault.rng.chance(0.5)
             by = "" if leave else self._candidates.another()
@@ -365,15 +364,16 @@ class Changes:
         cluster.start(number)
 
     def moved(self) -> list[int]:
-        """Members that are elsewhere than the newest ring says."""
+        """Return the members whose address differs from that in the newest ring."""
         machines, members = self._cluster.machines, self._cluster.ring.members
         return [one.number for one in members if _addresses(one) != _addresses(machines[one.number].own)]
 
     def _revive(self, fault: Occurrence) -> None:
-        """Start a removed member from its old disk: it must come to nothing."""
+        """Start a removed member from its old disk. It must have no effect on the cluster."""
         cluster = self._cluster
         gone = [one.number for one in cluster.ring.departed if one.number in cluster.machines]
-        if not self._everybody_knows():  # Who was said to have stopped for good has to stay so until all are past that.
+        # A member that was declared lost must stay down until all nodes know of its removal.
+        if not self._everybody_knows():
             gone = [number for number in gone if number not in self._burnt]
         if not gone:
             return
@@ -401,15 +401,15 @@ class Changes:
             self._cluster.kill(number)
 
     def _everybody_knows(self) -> bool:
-        """Do all members go by the newest ring?"""
+        """True if all members use the newest ring."""
         cluster = self._cluster
         nodes = [cluster.machines[number].node for number in cluster.awaited() if number in cluster.machines]
         return all(node is not None and node.view.version == cluster.ring.version for node in nodes)
 
-    # --- what becomes of it ---
+    # --- outcomes ---
 
     def _on_newest(self, before: Transition | None, ring: StagedRing) -> None:
-        """A node goes by a ring that is newer than all before."""
+        """Handle the first adoption of a new ring by any node."""
         cluster, now = self._cluster, _of_members(ring.transition)
         before = _of_members(before)
         properties: dict[str, Value] = {LIFETIME: cluster.rings.newest.metadata.buckets.properties(BUCKET_SPARE).ttl}
@@ -435,7 +435,7 @@ class Changes:
             cluster.copies.leaving = {self._lost: True} if self._lost else {}
 
     def _newcomer(self, member: Member) -> None:
-        """A candidate finds itself in a decided ring, and starts as a node: at once, or late."""
+        """Start the node of a candidate that a decided ring contains, immediately or after a delay."""
         cluster, name = self._cluster, f"j{member.number}"
         cluster.add(member, cluster.rings.newest.value)
         fault = self._faults.scene.occurrence(name)
@@ -453,11 +453,11 @@ class Changes:
         self._after(rng.uniform(2_000.0, 9_000.0) if late else rng.uniform(5.0, 1_000.0), start)
 
     def _on_departed(self, number: int, has_failed: bool) -> None:
-        """It has ended by itself: nothing may be left that it should have handed over."""
+        """Check that a node which left and exited has handed over all its data."""
         disk = self._cluster.machines[number].disk
-        hints = {} if disk.detached else disk.values[Space.HINTS]  # Removals do not reach a volume that is gone.
+        hints = {} if disk.detached else disk.values[Space.HINTS]  # Deletions do not reach a detached volume.
         if has_failed:
-            # The disk has refused to remove them. They must have been delivered, like any hint that is removed.
+            # The disk failed to delete these hints. They must have been delivered, like any deleted hint.
             for stored_key, stored in hints.items():
                 clock = hinted_clock(readable_hint(stored_key, stored))
                 self._cluster.observer.on_hint_removed(number, *split_hint_key(stored_key), clock)
@@ -484,7 +484,7 @@ class Changes:
             self._set_trap(fault, rng.choice(TRAPS), 1 + rng.below(6), rng.chance(0.5), how)
 
     def _set_trap(self, fault: Occurrence, name: str, times: int, at_sender: bool, how: str) -> None:
-        """Strike the sender, or the receiver, of this many messages of this type from now."""
+        """Inject a fault at the sender or receiver after `times` more messages of this type."""
         left = times
 
         def on_deliver(source: int, target: int, message: PeerMessage) -> None:
@@ -514,7 +514,7 @@ def _deciding(node: Node) -> bool:
 
 
 def _of_members(transition: Transition | None) -> Transition | None:
-    """The plan, unless it changes only what buckets say (`bucket_settings.py`)."""
+    """Return the plan, unless it changes only bucket settings (`bucket_settings.py`)."""
     return transition if transition is not None and transition.before != transition.after else None
 
 

@@ -1,15 +1,15 @@
-"""Faults by which a store becomes an older state of itself.
+"""Injects faults that roll a store back to an older state.
 
-- *Set back*: a copy is taken of the disk of a running node, or of one that is restarted, and put back a while later. If
-  the machine has stayed up it notices; if it starts anew, the other members have to. (What they cannot notice, in runs
-  as short as these, is a change of members: see `node.admin.forks`. So then it stays up.)
-- *All set back*: snapshots of all nodes, taken one after the other, are restored together.
-- *Detached volume*: the directory is gone from under a running process. What this writes from then on is lost, or not
-  (the directory was only moved), when its operator has brought the volume back and restarted it.
+- *Set back*: a node's disk is copied, and restored later. The node notices if its machine stayed up. After a reboot,
+  the other members must notice. In runs this short they cannot do so across a membership change (see
+  `node.admin.forks`), so the machine then stays up.
+- *All set back*: snapshots of all nodes are taken one by one, and restored together.
+- *Detached volume*: the directory of a running process disappears. Its later writes are lost when the volume returns,
+  unless the directory was only moved.
 
-What was acknowledged since a snapshot is lost with it, so it must be on other disks, as for a wiped one. If all nodes
-are set back, the snapshots together must hold it, and the ring must not have changed since the first one. Where days
-have passed since a snapshot, it is not restored: that is a matter of what was collected meanwhile.
+A restore loses the writes since the snapshot, so other disks must have them. If all nodes are set back, their snapshots
+together must have them, and the ring must be unchanged. A snapshot from before skipped days is not restored here,
+because tombstones were collected since.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from quorate_testing.sim.observers.observer import known_clock
 
 
 class OlderDisks:
-    """Each injector returns what it did, or "" if it did nothing."""
+    """Rolls disks back. Each injector returns a description of its fault, or "" if it did nothing."""
 
     def __init__(self, scene: Scene) -> None:
         self._scene = scene
@@ -34,7 +34,7 @@ class OlderDisks:
         return {SET_BACK: self._set_back, ALL_SET_BACK: self._all_set_back, DETACHED: self._detach}
 
     def heal(self, number: int) -> None:
-        """The volume of this machine is back, and its process no longer the one that had lost it."""
+        """Reattach this machine's volume, and end the process that lost it."""
         machine = self._scene.cluster.machines[number]
         if machine.disk.detached and machine.up and not machine.gone:
             self._scene.cluster.kill(number)
@@ -110,9 +110,9 @@ class OlderDisks:
         return f"snapshots of {numbers}"
 
     def _hold_everything(self, pictures: dict[int, Picture]) -> bool:
-        """Is every acknowledged event in one of them, as a replica's record?"""
+        """True if every acknowledged event is in a replica's record in one of the snapshots."""
         if self._scene.register_names:
-            return False  # Without a majority that remembers, they are what they were.
+            return False  # Without a majority that has the newer state, the rollback cannot be detected.
         for key, acked in self._scene.promised().items():
             known: VersionVector = {}
             for picture in pictures.values():
@@ -131,7 +131,7 @@ class OlderDisks:
         picture, days_ms, incarnation = machine.disk.picture(), cluster.days_ms, machine.incarnations
         machine.disk.detached = True
         leaving = number in cluster.copies.leaving
-        cluster.copies.leaving[number] = True  # Nobody relies on what it holds from now on.
+        cluster.copies.leaving[number] = True  # Other faults must not rely on this member's copies.
         cluster.on_disk_failed(machine, StorageError(GONE))
 
         def attach() -> None:

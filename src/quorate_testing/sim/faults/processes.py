@@ -1,7 +1,7 @@
-"""Faults of processes: they are killed, stopped, paused, lose their machine or their disk, and come back.
+"""Injects process faults: kills, clean stops, pauses, power cuts and wiped disks, each followed by a recovery.
 
-A crash strikes at a drawn time, or before a drawn one of the next callbacks of its victim. The second is what falls
-between two turns of one moment, such as between a commit and the frames that follow it.
+A crash happens at a random time, or after a random number of the victim's callbacks. Only the latter can fall between
+two iterations of the loop, such as between a commit and the frames that follow it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from quorate_testing.sim.machine.disk import Picture
 
 
 class ProcessFaults:
-    """Each injector returns what it did, or "" if it did nothing."""
+    """Injects process faults. Each injector returns a description of its fault, or "" if it did nothing."""
 
     def __init__(self, scene: Scene) -> None:
         self._scene = scene
@@ -39,13 +39,13 @@ class ProcessFaults:
         self._scene.later(_absence_ms(rng), lambda: self.start(number))
 
     def start(self, number: int) -> None:
-        """Start a member's process, unless it runs or is to stay away."""
+        """Start a member's process, unless it is running or must stay down."""
         machine = self._scene.cluster.machines[number]
         if machine.returns and not machine.held:
             self._scene.cluster.start(number)
 
     def _strike(self, victim: int, rng: SeededRng, blow: Callable[[], None]) -> str:
-        """Strike now, or in the midst of what the process does next. Returns when, in words."""
+        """Inject the fault now, or during the process's next callbacks. Returns a description of the timing."""
         process = self._scene.cluster.machines[victim].process
         assert process is not None
         if rng.chance(0.5):
@@ -89,7 +89,7 @@ class ProcessFaults:
             self._back(victim, fault.rng)
 
     def hit(self, victim: int, how: str, fault: Occurrence) -> None:
-        """Kill a member, cut its power, or take its disk, as far as that is allowed now."""
+        """Kill a member, cut its power or wipe its disk, as far as that is allowed now."""
         machine = self._scene.cluster.machines[victim]
         if not machine.up or not self._scene.running:
             return
@@ -103,8 +103,7 @@ class ProcessFaults:
         self._scene.note(fault, f"struck by {how}", f"n{victim}")
 
     def _crash_loop(self, fault: Occurrence) -> str:
-        """Killed again and again soon after each start: young processes meet what their former incarnations have
-        left."""
+        """Kill a node repeatedly, soon after each start, to test recovery from an unfinished recovery."""
         rng = fault.rng
         victim = self._scene.victim(rng)
         if not victim:
@@ -132,12 +131,12 @@ class ProcessFaults:
         return f"n{victim}"
 
     def take_snapshots(self) -> dict[int, Picture]:
-        """Of all disks."""
+        """Take a snapshot of every disk."""
         cluster = self._scene.cluster
         return {number: cluster.machines[number].disk.picture() for number in cluster.present()}
 
     def set_back(self, victim: int, picture: Picture, restarted: bool, fault: Occurrence) -> str:
-        """Set a disk back to `picture`, if it may lose what came later."""
+        """Roll a disk back to `picture`, if it may lose its later writes."""
         if MEMBERSHIP in self._scene.enabled or not self._scene.can_lose_disk(victim):
             return ""
         self._scene.history.losses_us.append(self._scene.cluster.loop.now_us)
@@ -152,8 +151,7 @@ class ProcessFaults:
         self._back(victim, rng)
 
     def _write_replicas(self, fault: Occurrence) -> str:
-        """All replicas of one key are out of reach at once, or all but one: killed, or cut off from all others.
-        A rack with a common switch, or a common fuse."""
+        """Kill or partition all replicas of one key, or all but one, as when a rack loses its switch or its power."""
         rng, scene = fault.rng, self._scene
         cluster = scene.cluster
         replicas = list(cluster.replicas(scene.any_key(rng)))  # Fewer than n while a cluster grows.
@@ -188,7 +186,8 @@ class ProcessFaults:
         return f"n{victim} until {until_us // 1000} ms"
 
     def _one_down(self, fault: Occurrence) -> str:
-        """Kill, stop or pause one node, but only while all others are well: what the store must hide (check A)."""
+        """Kill, stop or pause one node while all others are healthy. Clients must not notice (the availability
+        check)."""
         rng = fault.rng
         if not self._scene.cluster.whole():
             return ""
@@ -206,7 +205,7 @@ class ProcessFaults:
 
 
 def _absence_ms(rng: SeededRng) -> float:
-    """How long a process stays away: mostly a moment, at times so long that all else is settled without it."""
+    """Choose how long a process stays down: usually briefly, sometimes until the others have settled without it."""
     kind = rng.random()
     if kind < 0.6:
         return 20.0 + rng.exponential(2_000.0)

@@ -1,4 +1,4 @@
-"""Faults of whole regions: the long line breaks, in one direction or in both, or a data centre loses its power."""
+"""Injects region faults: the link between regions fails in one or both directions, or a region loses power."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
 from quorate_testing.sim.faults.processes import ProcessFaults
 
 CUT_MS: Final = (500.0, 40_000.0)
-"""Mostly longer than hints and exchanges wait, at times until all faults end."""
+"""Usually longer than the timeouts of hints and exchanges, and sometimes until all faults end."""
 
 
 class RegionFaults:
-    """Each injector returns what it did, or "" if there is only one region left."""
+    """Injects region faults. Each injector returns a description of its fault, or "" if only one region is left."""
 
     def __init__(self, scene: Scene, processes: ProcessFaults) -> None:
         self._scene = scene
@@ -23,7 +23,7 @@ class RegionFaults:
         return {REGION_CUT: self._cut, REGION_DOWN: self._down}
 
     def _choose(self, fault: Occurrence) -> tuple[str, list[int], list[int]]:
-        """(a region, its members, all others)"""
+        """Return a random region, its members, and all other members."""
         cluster = self._scene.cluster
         region_of = {number: cluster.machines[number].own.region for number in cluster.present()}
         region = fault.rng.choice(list(dict.fromkeys(region_of.values())))
@@ -31,7 +31,7 @@ class RegionFaults:
         return region, inside, [number for number in region_of if number not in inside]
 
     def _cut(self, fault: Occurrence) -> str:
-        """The region is out of reach of all others, or hears them and is not heard, or the other way round."""
+        """Cut a region off from all others, in one direction or in both."""
         rng = fault.rng
         region, inside, others = self._choose(fault)
         ways, for_ms = rng.choice(("in and out", "in and out", "in", "out")), rng.uniform(*CUT_MS)
@@ -43,7 +43,7 @@ class RegionFaults:
         return f"{region}, {ways}, for {for_ms:.0f} ms"
 
     def _down(self, fault: Occurrence) -> str:
-        """All members of the region lose their power, or are killed, at one moment."""
+        """Kill all members of a region at the same moment, or cut their power."""
         region, inside, others = self._choose(fault)
         how = fault.rng.choice(("power", "kill"))
         victims = [number for number in inside if self._scene.cluster.machines[number].up]

@@ -1,9 +1,8 @@
-"""The schedule of faults: which kinds, how often and when, all drawn from the seed.
+"""The schedule of faults: their kinds and times, drawn from the seed.
 
-Each seed enables a random part of the kinds (swarm testing): a run with everything at once hides what a few kinds
-would show. When a fault happens, and of which kind, is drawn here; all else from the fault's own stream, so that this
-schedule is the same whichever of them are left out. `days.py` tells the stories in which time itself passes,
-`membership.py` those in which the membership changes, `bucket_settings.py` those in which buckets do.
+Each seed enables a random subset of the kinds (swarm testing). This module draws only the time and kind of each fault.
+The details come from the fault's own stream, so skipping a fault does not change the schedule. `days.py` skips time,
+`membership.py` changes the membership, and `bucket_settings.py` changes buckets.
 """
 
 from __future__ import annotations
@@ -47,14 +46,13 @@ class Faults:
         kinds: tuple[str, ...],
         skipped: tuple[str, ...] = (),
     ) -> None:
-        """`kinds`: those that may occur at all; the seed chooses among them, unless there is only one. `skipped`: names
-        of faults that do not happen."""
+        """The seed chooses among `kinds`, unless there is only one. `skipped` has the names of faults to leave out."""
         self.scene = scene = Scene(cluster, workload.stakes(), streams, trace, skipped)
         self.enabled = scene.enabled = enabled(kinds, streams)
         self._rng = rng = streams.stream("faults")
         self._days_rng = streams.stream("faults", DAYS)
         self._named = {"f": 0, "d": 0}
-        """The first letter of names → how many there were."""
+        """Number of faults so far, by the first letter of their names."""
         self._mean_interval_ms = rng.uniform(400.0, 3_000.0)
         others = (DAYS, FAILOVER, MEMBERSHIP, PROPERTIES, *(() if cluster.layout.regions else OF_REGIONS))
         self._drawn = [kind for kind in self.enabled if kind not in others]
@@ -91,7 +89,7 @@ class Faults:
             self.scene.later(self._days_rng.uniform(2_000.0, 12_000.0), self._tell_of_days)
 
     def stop(self) -> None:
-        """No more faults, and none left: links, disks and clocks are healthy, every machine is started."""
+        """End all faults: repair links, disks and clocks, and start every machine."""
         scene = self.scene
         scene.running = False
         scene.note(None, "heal", "all links, disks and clocks are healthy")
@@ -107,7 +105,7 @@ class Faults:
 
     @property
     def skipping(self) -> bool:
-        """A day passes, and nothing else may happen."""
+        """True while days are being skipped. No other fault may happen then."""
         return self._days.skipping
 
     def _schedule(self) -> None:
@@ -121,7 +119,7 @@ class Faults:
         self._schedule()
 
     def _occur(self, letter: str, kind: str, busy: bool) -> None:
-        """`busy`: it does not happen now; its name is used up all the same."""
+        """Inject the next fault. If `busy`, skip it, but still use up its name."""
         self._named[letter] += 1
         fault = self.scene.occurrence(f"{letter}{self._named[letter]}")
         if fault is None or busy:
@@ -133,12 +131,12 @@ class Faults:
             self.scene.withheld(fault, kind, "not now, or no victim whose data others hold")
 
     def _tell_of_days(self) -> None:
-        """One story after the other, each of which takes a while."""
+        """Schedule the scenarios in which days pass, one after the other."""
         self._occur("d", DAYS, self._days.running)
         self.scene.later(self._days_rng.uniform(4_000.0, 15_000.0), self._tell_of_days)
 
     def _begin_days(self, fault: Occurrence) -> str:
-        """See `days.py`."""
+        """Start a scenario in which days pass (see `days.py`)."""
 
         scene = self.scene
 
@@ -151,7 +149,7 @@ class Faults:
         return self._days.begin(fault.rng, note, lambda: self._set_back(fault, pictures))
 
     def _set_back(self, fault: Occurrence, pictures: dict[int, Picture]) -> None:
-        """A disk that was copied before the days passed is put in again."""
+        """Restore a disk from a snapshot that was taken before the days passed."""
         victim = self.scene.victim(fault.rng)
         restarted = fault.rng.chance(0.5)
         what = self.processes.set_back(victim, pictures[victim], restarted, fault) if victim in pictures else ""

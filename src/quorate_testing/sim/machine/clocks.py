@@ -1,7 +1,7 @@
-"""The two clocks of a simulated machine: wrong in the ways in which real ones are.
+"""The two clocks of a simulated machine, with realistic errors.
 
-The wall clock is off by a constant skew, gains or loses with the oscillator's drift, and jumps when a fault says so.
-The monotonic clock starts anywhere, follows the same oscillator, and never goes back.
+The wall clock has a constant skew, drifts, and jumps when a fault moves it. The monotonic clock starts at a random
+value, has the same drift, and never goes back.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from quorate_testing.sim.base.loop import VirtualLoop
 
 WALL_START_MS = 1_750_000_000_000
-"""What a true wall clock says when a simulation begins."""
+"""The true wall time at the start of a simulation."""
 
 
 class MachineClock:
@@ -31,5 +31,5 @@ class MachineClock:
         return self._monotonic_offset_ms + self._loop.now_us * self.rate / 1000
 
     def jump(self, by_ms: float) -> None:
-        """Move the wall clock at once, in either direction; the monotonic one does not notice."""
+        """Move the wall clock forwards or backwards. The monotonic clock is unaffected."""
         self.wall_offset_ms += by_ms

@@ -1,25 +1,21 @@
-"""A simulated disk, and the engine on it that forgets what was not synced when the power goes.
+"""A simulated disk, and a storage engine that loses unsynced writes in a power cut.
 
-The disk outlives processes. It applies every batch at once and remembers how to undo those that no sync has covered
-yet. A killed process loses nothing, as the operating system still has its writes. A lost machine keeps everything
-synced and some prefix of the rest, cut at a batch: a write-ahead log is torn only at its end, and its checksums drop
-the torn batch as a whole. A wiped disk is a new one.
+The disk outlives processes. It applies each batch immediately, and keeps an undo log of unsynced batches. A killed
+process loses nothing, because the operating system has its writes. A power cut keeps all synced batches and a prefix of
+the rest, as a write-ahead log with checksums does. A wiped disk is empty.
 
-A disk can fail (`fail_with`): reads, writes or syncs raise an error for as long as the failure lasts. What that does to
-the engine on it is what RocksDB does: after a failed write or sync it
-refuses both for the rest of its life, even on a disk that has healed, and a write that failed may be stored or not.
+A disk can fail (`fail_with`): reads, writes or syncs then raise errors. The engine reacts as RocksDB does. After a
+failed write or sync it refuses both until it is reopened, and the failed write may or may not be stored.
 
 A block can go bad (`break_block`), as `faults.bad_blocks` describes.
 
 Invariants:
-- Batches survive in order: if one is there, so are all before it.
-- A flipped bit stays flipped until its record is written again; no report tells of it.
-- After a loss of power, or an incarnation whose engine broke, each incarnation is told that writes may be missing,
-  until one has synced: a process that dies before it could act on that is told again.
-- An engine belongs to one incarnation of a process. After that it can neither read nor write the disk.
+- Batches survive in order: if one survives, so do all before it.
+- A flipped bit is not reported, and stays flipped until its record is rewritten.
+- After a power cut or an engine failure, every new process is warned that writes may be missing, until one has synced.
+- An engine belongs to one process, and cannot use the disk after that process ends.
 
-Rejected: the memory adapter under the simulator. Its sync is immediate; here a sync takes time, writes go on
-meanwhile, and a crash in that time is one of the interesting ones.
+Rejected: using the memory adapter. Its sync is instant, so no crash could happen during one.
 """
 
 from __future__ import annotations
@@ -38,13 +34,13 @@ from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.machine.slow_reads import SlowReads
 
 UNSYNCED_BATCHES_MAX = 20_000
-"""Above this the oldest half counts as written back, as an operating system would have done by then."""
+"""Above this limit, the older half of the batches counts as flushed by the operating system."""
 
 FREE: Final = 0.9
-"""The free share of a disk that nothing has filled."""
+"""The share of free space on a disk that no fault has filled."""
 
 Operation = Literal["get", "write", "sync"]
-"""What can fail; `get` includes scans, `write` the deletion of ranges."""
+"""The operations that can fail. `get` includes scans, and `write` includes range deletions."""
 
 Observer = Callable[[Space, bytes, bytes | None, bytes | None], None]
 """Called as observer(space, key, old value, new value) for every operation that is applied."""
@@ -54,7 +50,7 @@ GONE: Final = "the data directory is gone from the disk: bring it back and resta
 
 
 class Picture:
-    """All that a disk held at one moment: a snapshot, or a copy."""
+    """The contents of a disk at one moment."""
 
     __slots__ = ("clean", "keys", "values")
 
@@ -62,7 +58,7 @@ class Picture:
         self.values = {space: dict(stored) for space, stored in values.items()}
         self.keys = {space: list(ordered) for space, ordered in keys.items()}
         self.clean = clean
-        """The store had been closed."""
+        """True if the store had been closed cleanly."""
 
 
 class BadBlock:
@@ -82,7 +78,7 @@ class BadBlock:
 
 
 class Disk:
-    """What one machine has on its disk, over all incarnations of its process."""
+    """The contents and the state of one machine's disk, which outlives its processes."""
 
     def __init__(self, loop: VirtualLoop, rng: SeededRng, observer: Observer | None = None) -> None:
         self._loop = loop
@@ -91,23 +87,23 @@ class Disk:
         self.sync_min_ms = 0.3
         self.sync_mean_ms = 1.0
         self.read_ms = 0.0
-        """How long the engines that are opened from now on take to read a row that is not among their `cached_rows`."""
+        """For engines opened from now on, the time to read a row that is not among their `cached_rows`."""
         self.cached_rows = 100_000
         self.on_failed: Callable[[StorageError], None] = lambda error: None
-        """Called when a write or a sync has failed, for the first time in the life of an engine."""
+        """Called on the first failed write or sync of each engine."""
         self._failures: dict[Operation, StorageError] = {}
         self._stores_failed_writes = False
         self.free = FREE
         self.fillings = 0
-        """How often somebody has filled it."""
+        """Number of times that a fault has filled the disk."""
         self.detached = False
-        """Its volume is gone from under the process, which can write to the files that it has open all the same."""
+        """True if the volume was detached. The process can still write to its open files."""
         self.written_pages: dict[bytes, bytes] = {}
-        """Id → every page that was ever written here (`sim.pages`)."""
+        """Every page that was ever written to this disk, by id (see `pages.py`)."""
         self.wipe()
 
     def wipe(self) -> None:
-        """Lose everything: a new disk was put in."""
+        """Replace the disk with an empty one."""
         self.values: dict[Space, dict[bytes, bytes]] = {space: {} for space in Space}
         self.keys: dict[Space, list[bytes]] = {space: [] for space in Space}
         self._undo: list[list[WriteOperation]] = []
@@ -119,11 +115,11 @@ class Disk:
         self.bad_block: BadBlock | None = None
 
     def picture(self) -> Picture:
-        """A snapshot, which needs no stop."""
+        """Take a snapshot. The process can keep running."""
         return Picture(self.values, self.keys, self._clean)
 
     def set_back(self, picture: Picture, restarted: bool) -> None:
-        """Hold what `picture` shows. A machine that was not `restarted` remembers that there was more."""
+        """Roll back to `picture`. Unless the machine is `restarted`, it can detect the rollback."""
         copy = Picture(picture.values, picture.keys, picture.clean)
         self.values, self.keys = copy.values, copy.keys
         self.bad_block = None
@@ -136,24 +132,24 @@ class Disk:
     def fail_with(
         self, error: StorageError, operations: Collection[Operation], stores_failed_writes: bool = False
     ) -> None:
-        """Let these operations fail until `repair`. `stores_failed_writes`: a write that fails is stored all the same,
-        which the port leaves open."""
+        """Make these operations fail until `repair`. With `stores_failed_writes`, a failed write is stored anyway,
+        which the port allows."""
         self._failures = dict.fromkeys(operations, error)
         self._stores_failed_writes = stores_failed_writes
 
     def repair(self) -> None:
-        """It fails no more, and there is room on it. An engine that has failed stays broken."""
+        """End the failure and free the space. An engine that has failed stays broken."""
         self._failures = {}
         self._stores_failed_writes = False
         self.free = FREE
 
     @property
     def failing(self) -> bool:
-        """Does any operation fail, or is it not there, so that no store can be opened on it?"""
+        """True if any operation fails or the volume is detached, so no store can be opened."""
         return bool(self._failures) or self.detached or self.bad_block is not None
 
     def fill(self, free: float) -> None:
-        """Only this share of it is free from now on."""
+        """Fill the disk until only the share `free` is left."""
         self.free = free
         self.fillings += 1
 
@@ -165,9 +161,9 @@ class Disk:
         return self._failures.get(operation)
 
     def open(self, process: Process) -> SimEngine:
-        """The engine of a new process, with the report of what it finds.
+        """Open an engine for a new process, with a report of the recovery.
 
-        RocksDB makes a table of what it replays from its log, and syncs that, before it is open.
+        Like RocksDB, this syncs everything that it replays from the log.
         """
         report = OpenReport(self._fresh, self._clean, self._suspect, self._witness)
         self._fresh = False
@@ -193,21 +189,21 @@ class Disk:
         self.values[space][key] = bytes(stored)
 
     def break_block(self, block: BadBlock) -> None:
-        """Lose the keys of `block`. Reads of them fail until the disk is `set_back`."""
+        """Lose the keys of `block`. Reads of them fail until the disk is rolled back."""
         self.write_back()
         for key in block.keys:
             self._set(block.space, key, None)
         self.bad_block = block
 
     def write_back(self) -> None:
-        """So much time passes that the operating system has written everything by itself."""
+        """Flush all unsynced batches, as the operating system does over time."""
         self._write_back(self._written_back + len(self._undo))
 
     def unsynced_batches(self) -> int:
         return len(self._undo)
 
     def without_unsynced(self, touched_space: Space = Space.DATA) -> dict[bytes, bytes | None]:
-        """What every key that the unsynced batches touched would hold if all of these were lost."""
+        """Return the value that each key with unsynced writes would have if they were all lost."""
         before: dict[bytes, bytes | None] = {}
         for batch in self._undo:
             for space, key, value in batch:
@@ -236,8 +232,8 @@ class Disk:
             self._write_back(self._written_back + UNSYNCED_BATCHES_MAX // 2)
 
     def sync(self, process: Process, broken: Callable[[], bool], done: Callable[[bool], None]) -> None:
-        """`done(True)` runs once everything applied so far is safe; a crash before that may lose any tail of it.
-        `done(False)`: the disk failed by then, or its engine was `broken`, and nobody knows what is safe."""
+        """Sync all batches so far, and then call `done(True)`. A crash before that may lose any suffix of them. Calls
+        `done(False)` if the disk has failed or the engine is `broken`."""
         position = self._written_back + len(self._undo)
 
         def synced() -> None:
@@ -252,7 +248,7 @@ class Disk:
         process.at_true_time(self._loop.now_us + int(delay_ms * 1000), synced)
 
     def attempt(self, batch: Sequence[WriteOperation]) -> None:
-        """Apply a batch, if the disk takes it. Raises `StorageError`; then it may have been applied, or not."""
+        """Apply a batch. If this raises `StorageError`, the batch may or may not have been applied."""
         if (block := self.bad_block) is not None:
             block.writes_until_merge -= 1
             if block.writes_until_merge < 0:
@@ -265,7 +261,7 @@ class Disk:
             raise failure
 
     def mark_suspect(self) -> None:
-        """An engine on it has failed: what it wrote may be missing."""
+        """Record that an engine has failed, so some of its writes may be missing."""
         self._suspect = True
 
     def mark_clean(self) -> None:
@@ -274,7 +270,7 @@ class Disk:
         self._clean = True
 
     def recover(self) -> None:
-        """As quick as a disk should be."""
+        """Restore the disk's normal speed."""
         self.sync_min_ms = 0.3
         self.sync_mean_ms = 1.0
 
@@ -311,7 +307,7 @@ class SimEngine:
         self._report = report
         self._closed = False
         self.broken: StorageError | None = None
-        """Why it writes and syncs no more."""
+        """The error that made the engine refuse all writes and syncs."""
 
     @property
     def report(self) -> OpenReport:
@@ -422,7 +418,7 @@ class SimEngine:
             raise self.broken
 
     def _break(self, error: StorageError) -> StorageError:
-        """Nothing is written or synced any more. Returns `error`."""
+        """Refuse all further writes and syncs. Returns `error`."""
         self.broken = error
         self._disk.mark_suspect()
         self._disk.on_failed(error)

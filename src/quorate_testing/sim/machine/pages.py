@@ -57,7 +57,7 @@ def with_all_elements(pages: PageSet, result: GetResult) -> GetResult:
 
 
 def with_pages(pages: PageSet, body: bytes) -> Iterator[bytes]:
-    """What `quorate restore` sends for a record."""
+    """Yield the bodies that `quorate restore` sends for a record."""
 
     def below(roots: list[bytes]) -> Iterator[bytes]:
         for root in roots:

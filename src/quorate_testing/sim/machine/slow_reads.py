@@ -13,7 +13,7 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.base.random_streams import Streams
 
 ROWS_PER_BLOCK: Final = 4
-"""A scan waits for the disk once for so many cold rows."""
+"""A scan waits for the disk once per this many cold rows."""
 
 
 def has_slow_reads(streams: Streams, options: SimOptions) -> bool:

@@ -1,4 +1,4 @@
-"""Check A in a partition: two nodes that are cut off serve shopping carts, whichever replicas they have.
+"""The availability check in a partition: two isolated nodes serve shopping carts, whichever replicas they have.
 
 The model allows any refusal, and lets the clocks decide between concurrent TTLs. So these keys have a script with exact
 replies instead: the small side refuses nothing, and no removed item or replaced value returns afterwards.

@@ -39,20 +39,20 @@ return replies"""
 
 @dataclass
 class Bucket:
-    """What the operator has set."""
+    """The settings of one bucket in the mixed workload."""
 
     name: str
     conflicts: tuple[str, ...]
-    """Both kinds from the moment that a change is ordered until the end of the round."""
+    """Has both the old and the new setting from the start of a change until the end of the round."""
     strict: bool = False
     ttl_s: int = 0
     regions: tuple[str, ...] = ()
-    """Empty if it names none."""
+    """The regions that store the bucket. Empty if the bucket does not restrict them."""
 
 
 @dataclass
 class Subject:
-    """One key, and all that was done to it."""
+    """One key and its history."""
 
     bucket: Bucket
     tag: str
@@ -84,10 +84,10 @@ class Clients:
         self.counts: dict[str, int] = {}
         self.round = 0
         self.disturbed = False
-        """There were faults in this round."""
+        """True if this round has had faults."""
         self.ever_disturbed = False
         self.moving = False
-        """A region joins in this round. Its clients may miss their own latest writes."""
+        """True if a region joins in this round. Its clients may miss their own latest writes."""
 
     def send(self, client: int, number: int, subject: Subject, request: Request, then: Callable[[], None]) -> None:
         """Send a request through node `number`, and call `then` once its outcome is recorded."""

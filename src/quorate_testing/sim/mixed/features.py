@@ -29,13 +29,13 @@ _SHARES: Final = {
     "conversion": 0.3,
     "restore": 0.2,
 }
-"""Of the seeds that enable each. A region can only be lost in a seed with regions."""
+"""The share of seeds that enable each feature. Only a seed with regions can lose one."""
 
 FEATURES: Final = (*TYPES, *KINDS_OF_BUCKET, *_SHARES)
 
 
 def choose_features(rng: SeededRng, wanted: Iterable[str] = ()) -> frozenset[str]:
-    """Those that are `wanted`, or else a random set. Always at least one type and one kind of bucket."""
+    """Return the `wanted` features, or else a random set. It always has at least one type and one kind of bucket."""
     drawn = {name for name, share in _SHARES.items() if rng.chance(share)}
     chosen = set(wanted) or drawn
     if chosen.isdisjoint(TYPES):

@@ -37,14 +37,15 @@ class Move(NamedTuple):
         return [(bucket, key) for bucket, _, key in parts]
 
     def problem(self, reply: Any, found: list[Any]) -> str:
-        """`found`: the replies to `reads`. Empty if the value has survived."""
+        """Describe how the value was lost, or return "" if it survived. `found` has the replies to `reads`."""
         if 1 in found:
             return ""
         return f"{' '.join(self.command())} → {reply!r}, and after the loss of a region EXISTS gives {found}"
 
 
 def draw_moves(rng: SeededRng, buckets: Sequence[Bucket], lost_region: str, number: int) -> list[Move]:
-    """Between buckets that survive. Between two `conflicts=none` buckets, a move would be a transaction."""
+    """Draw moves between buckets that survive. Never between two `conflicts=none` buckets, which would be a
+    transaction."""
     surviving = [bucket for bucket in buckets if bucket.regions != (lost_region,)]
     pairs = [pair for pair in product(surviving, repeat=2) if any(one.conflicts != ("none",) for one in pair)]
     moves = []

@@ -34,7 +34,7 @@ Backup = list[tuple[bytes, bytes]]
 
 
 class Stuck(Exception):
-    """A healthy cluster does not do what it must."""
+    """A healthy cluster has failed to make progress."""
 
 
 class Operator:
@@ -42,14 +42,14 @@ class Operator:
         self._cluster = cluster
         self._candidates = Candidates(cluster.layout)
         self.pending = 0
-        """Orders that are not done yet."""
+        """Number of orders that are not done yet."""
         self.last_failure = ""
         self._sources: dict[str, Source] = {}
-        """Of the latest backup of each bucket. A restore under the same name is a merge."""
+        """The source of each bucket's latest backup. A restore under the same name is a merge."""
         cluster.rings.on_newest.append(self._start_newcomers)
 
     def order(self, give: Callable[[Node, Reply], None]) -> None:
-        """Give an order to one node after the other until it is done."""
+        """Send an order to one node after another until it succeeds."""
         self.pending += 1
         cluster, attempts, done = self._cluster, 0, False
 
@@ -144,7 +144,7 @@ class Operator:
             self.order(lambda node, reply: node.restore(records, reply, source))
 
     def lose_region(self, region: str) -> None:
-        """Its nodes stop for good, and are removed as the manual says."""
+        """Stop a region's nodes permanently, and remove them as the manual describes."""
         cluster = self._cluster
         lost = [member for member in cluster.ring.members if member.region == region]
         for member in lost:

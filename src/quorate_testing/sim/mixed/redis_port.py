@@ -97,7 +97,7 @@ class Connection(asyncio.Transport):
 
 
 class RedisPorts:
-    """One server for each life of each node."""
+    """Keeps one Redis front end for each process of each node."""
 
     def __init__(self, cluster: Cluster, as_redis: bool = False) -> None:
         self._cluster = cluster
@@ -106,7 +106,7 @@ class RedisPorts:
         cluster.on_death = self._on_death
 
     def connect(self, number: int) -> Connection:
-        """To a node that is ready."""
+        """Connect to a node, which must be ready."""
         machine = self._cluster.machines[number]
         assert machine.node is not None and machine.process is not None
         if number not in self._servers:

@@ -48,15 +48,15 @@ from quorate_testing.sim.model.search import KEEP_LATEST, Operation, Verdict, ex
 from quorate_testing.sim.observers.observer import Observer
 
 SECONDS_PER_ROUND: Final = 10
-"""Of `SimOptions.seconds`. A round takes as long as it needs."""
+"""A run has one round for this many of `SimOptions.seconds`, however long the rounds take."""
 FAULTS: Final = (
     *("kill", "restart", "homes", "homes", "pause", "partition", "partition", "isolate", "one way", "bridge"),
     *("reset", "slow node", "loss", "duplication", "reordering", "region cut", "region cut"),
     *[BLACKOUT, BLACKOUT, BLACKOUT, REBOOT_TWO, SLOW_HOST] * 2,
 )
-"""Those that destroy no acknowledged data, and leave the clocks alone. The storage workload has the others."""
+"""The faults that destroy no acknowledged data and move no clocks. The storage workload has the others."""
 RACING_WRITES_MAX: Final = 4
-"""On one key in one round, where writes need not see each other."""
+"""Maximum number of concurrent writes to one key in one round."""
 SIZES: Final = ((3,), (3,), (4,), (5,))
 REGION_SIZES: Final = ((1, 1), (1, 1, 1), (1, 1, 1), (3, 3), (3, 3), (2, 2, 2))
 PAUSES_MS: Final = (0.0, 0.0, 1.0, 5.0, 60.0, 300.0, 900.0)
@@ -69,7 +69,7 @@ LAST_MOVES: Final = "moves during the loss of a region"
 
 
 class MixedSimulation:
-    """The parts of one run, put together from its seed."""
+    """One run of the mixed workload, built from its seed."""
 
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
         self.seed, self.options = seed, options
@@ -102,7 +102,7 @@ class MixedSimulation:
         }
         self._numbers = itertools.count(1)
         self._busy = 0
-        """Clients that have requests left."""
+        """Number of clients that have requests left."""
         self._backups: dict[str, Backup] = {}
         self._lost_region = ""
         self._returned: list[int] = []
@@ -262,7 +262,7 @@ class MixedSimulation:
             self._settle()
 
     def _act(self, name: str, feature: str, share: float) -> Occurrence | None:
-        """An act of the operator, if the seed has the feature and it happens this time."""
+        """Return an operator's action, if the seed enables `feature` and the action is drawn this time."""
         act = self._scene.occurrence(name)
         if act is None or feature not in self._features or not act.rng.chance(share):
             return None
@@ -360,7 +360,7 @@ class MixedSimulation:
         self._create(Bucket(carts.BUCKET, (rng.choice(("siblings", "siblings", "lww")),)))
         tags = [f"{{{rng.below(1_000_000)}}}" for _ in range(carts.TAGS)]
         replicas = cluster.replicas(cluster.locate(carts.BUCKET.encode(), tags[0].encode()))
-        # The side has as few replicas of the first tag as possible.
+        # The small side has as few replicas of the first tag as possible.
         side = sorted(rng.sample(numbers, len(numbers)), key=replicas.__contains__)[:2]
         shoppers = [carts.draw_shopper(rng, f"{tag}{number}") for number, tag in enumerate([*tags, *tags[:1] * 3])]
         self._expect([step for one in shoppers for step in one.before], numbers, rng)
@@ -412,7 +412,7 @@ class MixedSimulation:
         self._used("restore", bucket)
 
     def _meanwhile(self, number: int) -> None:
-        """What the operator does while clients write."""
+        """Run the operator's actions that overlap the clients' writes."""
         if self._lost_region and (act := self._act(f"j{number}", "lost region", 0.6)):
             self._clients.moving = True
             self._operator.add_region(self._lost_region, self.cluster.layout.regions[0])
@@ -462,7 +462,7 @@ class MixedSimulation:
         self.loop.after_ms(rng.uniform(300.0, 4_000.0), heal)
 
     def _outage_left_ms(self) -> float:
-        """A power failure or a slow host runs its course, however long the round would be without it."""
+        """Return the remaining time of a power failure or a slow host. The round waits for it to end."""
         return max(0, self._hosts.ends_us - self.loop.now_us) / 1000
 
     def _heal(self) -> None:
@@ -576,7 +576,7 @@ class MixedSimulation:
                 )
 
         def on_return(request: Request, number: int, polls: int) -> None:
-            """Send it to a node that has just come back, before hints tell it what it has missed."""
+            """Send the request to a node that has just returned, before it receives its hints."""
             if self._scene.running:
                 self.loop.after_ms(5.0, lambda: on_return(request, 0, polls))
                 return
@@ -603,7 +603,7 @@ class MixedSimulation:
         )
 
     def _any_node(self, rng: SeededRng, region: str | None = None) -> int:
-        """One that is ready; 0 if there is none."""
+        """Return a random node that is ready, or 0 if there is none."""
         machines = self.cluster.machines
         ready = [
             number for number, machine in machines.items() if machine.ready and region in (None, machine.own.region)

@@ -35,7 +35,7 @@ class Request(NamedTuple):
 
 
 class Traffic:
-    """For one key in one round."""
+    """Draws the requests for one key in one round."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class Traffic:
         decided: bool,
         now_ms: int,
     ) -> None:
-        """`type`: that of most commands. `decided`: the key is in a `conflicts=none` bucket."""
+        """`type` is the data type of most commands. `decided` is true if the key is in a `conflicts=none` bucket."""
         self._rng = rng
         self._features = features if decided else features - {"list", "script", "condition"}
         self._types = [one for one in TYPES if one in self._features] or ["string"]
@@ -180,5 +180,5 @@ class Traffic:
         return f"v{next(self._numbers)}"
 
     def _amount(self) -> str:
-        """Random enough that different sets of increments have different sums."""
+        """Return an increment that is random enough for different sets of increments to have different sums."""
         return str((1 + self._rng.below(999_999)) * self._rng.choice((1, 1, 1, -1)))

@@ -44,7 +44,7 @@ class Row(NamedTuple):
     value: object
     content_type: str
     ends: tuple[Moment, ...]
-    """Its expiry lies within one of these."""
+    """The sibling's expiry lies within one of these intervals."""
 
 
 def run(step: Step, command: Command) -> object:
@@ -371,7 +371,8 @@ def _covered(step: Step, key: Key, name: str) -> frozenset[Fact]:
 
 
 def is_unchanged(step: Step, key: Key, context: str, empty_is_ignored: bool = False) -> bool:
-    """Does a condition hold? It may also fail because of a write that left the value as it was."""
+    """True if the key is unchanged since the context. A write that left the value as it was may also count as a
+    change."""
     seen = _context(step, context)[1]
     return (seen == _visible(key) or (empty_is_ignored and not seen)) and not key.choose.maybe()
 
@@ -401,7 +402,7 @@ def _whole(key: Key) -> object:
 
 
 def keep_latest_sibling(step: Step, name: str) -> None:
-    """What a bucket may do to a key when it stops keeping siblings."""
+    """Keep only the latest sibling, as a bucket may when it stops keeping siblings."""
     siblings = sorted(fact for fact in step.facts if fact.key == name and is_text(fact))
     if len(siblings) > 1:
         kept = step.choose.one_of(siblings)
@@ -409,7 +410,7 @@ def keep_latest_sibling(step: Step, name: str) -> None:
 
 
 def matches(allowed: object, reply: object) -> bool:
-    """Is `reply` what the model returned as `allowed`?"""
+    """True if `reply` matches the model's `allowed` reply."""
     if isinstance(allowed, Moment):
         return isinstance(reply, int) and allowed.earliest <= (reply or NEVER.earliest) <= allowed.latest
     if isinstance(allowed, Row):

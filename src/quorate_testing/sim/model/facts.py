@@ -44,11 +44,11 @@ LONG_AGO: Final = Moment(0, 0)
 
 # How a lifetime came about. When lifetimes are concurrent, a higher rank beats a lower one.
 KEPT: Final = 0
-"""By a write to an existing key, which keeps the key's own lifetime or restarts the bucket's."""
+"""The lifetime comes from a write to an existing key, which keeps the key's own TTL or restarts the bucket's."""
 CREATED: Final = 1
-"""By a write that created the key."""
+"""The lifetime comes from a write that created the key."""
 COMMANDED: Final = 2
-"""By SET, or by a command such as EXPIRE or PERSIST."""
+"""The lifetime comes from SET, or from a command such as EXPIRE or PERSIST."""
 
 
 class Expiry(NamedTuple):
@@ -63,7 +63,7 @@ class Expiry(NamedTuple):
     saw: frozenset[int] = frozenset()
     """The writes that the key had when it got this lifetime."""
     bound: bool = False
-    """It cannot pass to a string that a concurrent write has put in place of all that it saw."""
+    """True if the lifetime cannot pass to a string with which a concurrent write has replaced the value."""
 
 
 class Fact(NamedTuple):
@@ -79,7 +79,7 @@ class Fact(NamedTuple):
 
 
 class State(NamedTuple):
-    """What one command knows."""
+    """The facts that one command sees."""
 
     facts: frozenset[Fact] = frozenset()
     removed: frozenset[Fact] = frozenset()
@@ -104,7 +104,7 @@ def unexpired(facts: list[Fact], now: Moment, choose: Chooser) -> list[Fact]:
 
 
 def without_expired_keys(facts: frozenset[Fact], now: Moment) -> frozenset[Fact]:
-    """Without the keys whose lifetimes have all surely ended, after their last write."""
+    """Return the facts without those of keys that have certainly expired since their last write."""
     left: list[Fact] = []
     for key in {fact.key for fact in facts}:
         own = [fact for fact in facts if fact.key == key]
@@ -170,7 +170,7 @@ def lifetimes_in(facts: Iterable[Fact]) -> list[Expiry]:
 
 
 def is_text(fact: Fact) -> bool:
-    """Is it a sibling of a plain value?"""
+    """True if the fact is a sibling of a plain value."""
     return fact.type == STRING and isinstance(fact.value, str)
 
 

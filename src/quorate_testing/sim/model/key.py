@@ -38,26 +38,26 @@ class Step:
     now: Moment
     conflicts: str
     had_conditions: bool
-    """The bucket had `conflicts=none` in this round."""
+    """True if the bucket had `conflicts=none` in this round."""
     ttls_ms: dict[str, int]
     """For each key, the `ttl` of its bucket."""
     alone: bool
-    """No other write is concurrent, so what has expired is gone for good."""
+    """True if no other write is concurrent, so expired values cannot return."""
     unfinished: bool
-    """Its outcome is unknown."""
+    """True if the command's outcome is unknown."""
     is_transaction: bool
-    """It changes all its keys or none."""
+    """True if the command changes all its keys or none."""
     inherits: bool
     """A value that keeps the key's lifetime must get the concurrent changes of it."""
     binds_lifetime: bool
     """A change of the lifetime applies to the value that its reply is about."""
     is_edit: Callable[[int], bool]
-    """Does this write keep the key's lifetime?"""
+    """Returns True if the write with this number keeps the key's lifetime."""
     first_of_round: int
     """Writes with lower numbers are known to all replicas."""
     facts: set[Fact]
     unseen: list[Fact]
-    """Siblings that it has not seen, and may be later than by the clock."""
+    """Siblings that the command has not seen, and that may have earlier timestamps."""
     overruled: set[Fact]
     choose: Chooser
     drained: set[Fact] = field(default_factory=set)
@@ -103,7 +103,7 @@ class Key:
 
     @property
     def own_end(self) -> Moment | None:
-        """None unless a command gave the key its lifetime."""
+        """Return the key's own expiry, or None if no command has set one."""
         return self.lifetime.end if self.lifetime and self.lifetime.own else None
 
     def expect(self, type: str) -> None:
@@ -157,7 +157,7 @@ class Key:
             self._step.overruled.update(fact for fact in self._step.unseen if fact.key == self.name)
 
     def _is_recent_command(self, fact: Fact) -> bool:
-        """Is it a lifetime that a command such as EXPIRE has set in this round?"""
+        """True if the fact is a lifetime that a command such as EXPIRE has set in this round."""
         is_change = fact.type == LIFETIME and fact.value.rank == COMMANDED and fact.value.origin != fact.write
         return is_change and fact.write >= self._step.first_of_round
 
@@ -201,7 +201,7 @@ class Key:
             self.add(LIFETIME, "", Expiry(step.now, self._bucket_end(), False, KEPT, step.write))
 
     def _is_own(self, end: Moment | None) -> bool:
-        """A bucket without a `ttl` need not remember that a key was told to stay for ever."""
+        """True if `end` must be stored as the key's own. A bucket without a `ttl` need not store "never expires"."""
         return end is not None and (end != NEVER or bool(self._step.ttls_ms[self.name]) or not self.choose.maybe())
 
     def expire(self, end: Moment) -> None:
@@ -229,7 +229,7 @@ class Key:
         first_write = min([fact.at for fact in self.live], default=LONG_AGO)
         ended = [one for one in lifetimes_in(self.all) if since.surely_before(one.end) and one.end <= first_write]
         if ended and not self.choose.maybe():
-            since = first_write  # Its writer had missed the expiry, and began the next generation unawares.
+            since = first_write  # The writer had missed the expiry, and started the next generation without knowing it.
         origin = self.lifetime.origin if self.lifetime else self._step.write
         self._remove([fact for fact in self.live if fact.type == LIFETIME])
         saw = frozenset(fact.write for fact in self.live)

@@ -44,7 +44,7 @@ STEPS_MAX: Final = 4_000
 ATTEMPTS_MAX: Final = 60
 """Then the search gives up on the key, which counts as a violation."""
 COMMANDS_MAX: Final = 8
-"""In one operation."""
+"""Maximum number of commands in one operation."""
 TIME_LIMIT_US: Final = 1_000_000
 """A forwarded request can be on its way for this long, even if its sender has died."""
 KEEP_LATEST: Final = "KEEP-LATEST"
@@ -75,7 +75,7 @@ class Operation:
     began_us: int = 0
     ended_us: int = 0
     clock: Moment = field(default=Moment(0, 0))
-    """What the nodes' clocks showed meanwhile."""
+    """The range of the nodes' clocks during the operation."""
     round: int = 0
     """Between rounds, the cluster is healthy and all replicas become equal."""
     conflicts: tuple[str, ...] = ("siblings",)
@@ -93,7 +93,7 @@ class Operation:
     paged: bool = False
     """Even the smallest collections count as large."""
     any_reply: bool = False
-    """It is done, but the reply says nothing about this key."""
+    """True if the operation succeeded, but its reply says nothing about this key."""
     watched: str = ""
     """The context of the WATCH that it depends on."""
     follows: Operation | None = None
@@ -101,7 +101,7 @@ class Operation:
     name: object = field(default_factory=object)
     """The same for all parts of an operation."""
     told: str = ""
-    """For reports."""
+    """A description of the operation, for reports."""
 
     @property
     def decided(self) -> bool:
@@ -113,7 +113,7 @@ class Operation:
 
     @property
     def writes_first(self) -> bool:
-        """It replaces what its coordinator holds, and then what the replicas report."""
+        """True if the operation first replaces what its coordinator holds, and then what the replicas report."""
         return self.commands[0][0] in _REPLACEMENTS and "CTX" not in self.commands[0] and not self.keeps_expiry
 
     @property
@@ -129,7 +129,7 @@ class Operation:
 
     @property
     def drains_alone(self) -> bool:
-        """No other operation returns the increments that it returns and resets."""
+        """True if no other operation may return the increments that this one returns and resets."""
         return self.known and not self.any_reply and len(self.conflicts) == 1
 
     @property
@@ -147,7 +147,7 @@ class Verdict(NamedTuple):
 
 
 def must_see(first: Operation, second: Operation) -> bool:
-    """If `first` takes effect, must `second` see it?"""
+    """True if `second` must see `first`, provided that `first` takes effect."""
     if second.follows is not None and second.follows.name is first.name:
         return not first.reads_only or second.follows is first
     if first.round > second.round or (first.round == second.round and first.ended_us > second.began_us):
@@ -164,7 +164,7 @@ def must_see(first: Operation, second: Operation) -> bool:
 
 
 def _may_see(first: Operation, second: Operation) -> bool:
-    """Did `first` begin in time for `second` to see it? A client's next request begins as its last one ends."""
+    """True if `first` began in time for `second` to see it. A client's next request begins as its last one ends."""
     return not second.known or first.began_us < second.ended_us or first.began_us == second.began_us
 
 
@@ -176,7 +176,7 @@ def _replaces_all(operation: Operation) -> bool:
 
 
 def explain(history: Sequence[Operation]) -> Verdict:
-    """Does the model allow this history of one key?"""
+    """Search for an explanation of one key's history, and return whether the model allows it."""
     history = [one for one in history if not (one.replies == [NO_TOTALS] and _may_lack_totals(one, history))]
     parts = [part for operation in history for part in _parts(operation, history)]
     verdict = _Search(parts).verdict()
@@ -214,14 +214,14 @@ def _rounds_of(put: Operation) -> tuple[Operation, Operation]:
 
 
 def _takes(write: Operation, put: Operation) -> bool:
-    """Did it take the put's value? Then that cannot return afterwards."""
+    """True if `write` returned and removed the put's value, which then cannot reappear."""
     is_taker = write.commands[0][0] in ("GETDEL", "GETSET") and write.follows is None
     return is_taker and write.replies == [put.commands[0][2]]
 
 
 def _may_lack_totals(write: Operation, history: Sequence[Operation]) -> bool:
-    """May it be refused, and change nothing? Only if the key has had counters in a large collection, and one has grown
-    since the read, or the coordinator may not find the version that was read. Or if a register has changed since."""
+    """True if `write` may be refused without effect. That needs a large collection with counters, of which one has
+    grown since the read, or whose version the coordinator may not find. A changed register also allows it."""
     read = write.follows
     if read is None or write.decided:
         return False
@@ -241,13 +241,13 @@ def _may_lack_totals(write: Operation, history: Sequence[Operation]) -> bool:
 
 
 def _may_differ(read: Operation, write: Operation, history: Sequence[Operation]) -> bool:
-    """May the coordinator of `write` hold another version than `read` has seen?"""
+    """True if the coordinator of `write` may hold another version than `read` saw."""
     others = [one for one in history if one is not write and one.commands[0][0] not in READS]
     return write.disturbed or any(_may_see(one, write) and not must_see(one, read) for one in others)
 
 
 def _may_return(put: Operation, history: Sequence[Operation]) -> bool:
-    """Is it a put that may have a second round, during which another write may have read and replaced its value?"""
+    """True for a put that may have a second round, during which another write may have read and replaced its value."""
     words = put.commands[0]
     replaces_all = "CTX" not in words or "lww" in put.conflicts
     if put.decided or words[0] not in _PUTS or not replaces_all or put.keeps_expiry:
@@ -259,7 +259,7 @@ def _may_return(put: Operation, history: Sequence[Operation]) -> bool:
 
 
 def _replaces_what_it_read(write: Operation) -> bool:
-    """Is it a DEL or a change of the lifetime that found something?"""
+    """True for a DEL or a change of the lifetime that found a value."""
     has_found = any(reply == 1 or isinstance(reply, str) for reply in write.replies or ())
     return has_found and write.commands[0][0] in ("DEL", *_LIFETIME_COMMANDS)
 
@@ -299,7 +299,7 @@ def _inherits(operation: Operation, history: Sequence[Operation]) -> bool:
 
 
 def _is_enough_for(operation: Operation, view: State) -> bool:
-    """May fallbacks that know only `view` answer `operation`?"""
+    """True if fallbacks that know only `view` may answer `operation`."""
     name, _, *members = operation.commands[0]
     if name in _REMOVALS:
         return any(fact.name == members[0] for fact in view.facts)
@@ -315,7 +315,7 @@ _Recent = tuple[tuple[int, State], ...]
 
 
 class _Search:
-    """Depth first. Sets of operations are bit masks."""
+    """A depth-first search for an explanation. Sets of operations are bit masks."""
 
     def __init__(
         self, history: Sequence[Operation], all_stages: bool = False, forgets: bool = False, least_first: bool = False
@@ -426,7 +426,7 @@ class _Search:
         return moves
 
     def _is_hopeless(self, number: int, done: int) -> bool:
-        """Is it an unexplained read, and did all remaining writes begin after it?"""
+        """True for an unexplained read that ended before all remaining writes began."""
         return not self._writes >> number & 1 and not self._writes & ~done & self._began_before[number]
 
     def _stages(self, number: int, state: State, common: State, recent: _Recent) -> tuple[State, ...]:

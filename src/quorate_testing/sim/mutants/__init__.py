@@ -1,10 +1,10 @@
-"""Bugs planted on purpose: what a checker is worth shows when it meets one.
+"""Mutants: bugs that are planted on purpose, to test the checks.
 
-A checker that never fired proves nothing. So each safeguard of the node has a *mutant* here, which switches it off for
-the length of one run: a file a subject, the `registry` of them, and the `hunt` that counts the seeds it takes.
+A check that never fails proves nothing. So each safeguard of a node has a mutant that disables it for one run. Each
+file covers one subject, `registry` lists the mutants, and `runner/mutant_search.py` counts the seeds needed to find
+one.
 
-Production code has no branch for any of this: a mutant replaces functions and methods of the production modules from
-outside, and puts them back (`patches`). Rejected: switches in the code under test (they stay there, and cost a look at
-each request); copies of modules with a bug in them (they fall behind the originals, unnoticed); the monkeypatching of a
-test framework (a planted bug could not be hunted from the command line, nor in other processes).
+A mutant patches production modules from outside, and restores them afterwards (`patches`). Rejected: switches in the
+production code (every request would pay for them), modified copies of modules (they go stale), and a test framework's
+monkeypatching (it does not work from the command line, or in worker processes).
 """

@@ -1,4 +1,4 @@
-"""Hunt planted bugs, each from several first seeds, and write down in how many seeds a check saw it.
+"""Measure how many seeds the checks need to find each planted bug, from several first seeds.
 
     python -m quorate_testing.sim.mutants --ranges 3 --jobs 2 --json build/mutants.json
 
@@ -25,8 +25,8 @@ from quorate_testing.sim.runner.mutant_search import SEEDS_MAX, hunt_ranges
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Hunt what the command line names; returns the exit code."""
-    run_upon_sources()  # A planted bug replaces functions, and those of an extension cannot be replaced.
+    """Search for the mutants named on the command line. Returns the exit code."""
+    run_upon_sources()  # A planted bug replaces functions, which is impossible in compiled modules.
     options = _parse(arguments)
     wanted = [one for one in mutants().values() if not options.names or one.name in options.names]
     results = []

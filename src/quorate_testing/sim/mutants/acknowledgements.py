@@ -1,4 +1,4 @@
-"""Planted bugs in what an acknowledgement says: that W nodes hold the write, as durably as the bucket asks."""
+"""Planted bugs in acknowledgements, which promise that W nodes hold a write as durably as the bucket requires."""
 
 from __future__ import annotations
 

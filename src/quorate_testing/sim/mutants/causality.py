@@ -1,4 +1,4 @@
-"""Planted bugs in what tells which write replaced which: dots, contexts, merging, and last-write-wins."""
+"""Planted bugs in causality tracking: dots, contexts, merging, and last-write-wins."""
 
 from __future__ import annotations
 

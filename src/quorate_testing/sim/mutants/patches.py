@@ -1,7 +1,7 @@
-"""Replacing parts of production code for a while, and putting all of it back.
+"""Replaces parts of the production code temporarily.
 
-Invariants: whatever was replaced is as before after `undo`, also if planting ended half-way; what has no such part is
-refused, so that a mutant whose target was renamed does not quietly plant nothing.
+`undo` restores everything, even if planting failed half-way. Replacing a missing attribute is an error, so a mutant
+whose target was renamed cannot silently do nothing.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ _INHERITED = object()
 
 
 class Patches:
-    """What one mutant has replaced so far."""
+    """The replacements that one mutant has made so far."""
 
     def __init__(self) -> None:
         self._replaced: list[tuple[Any, str, Any]] = []
 
     def replace(self, target: Any, name: str, value: Any) -> Any:
-        """Let `target.name`, of a module or a class, be `value`; returns what it was. Raises `AttributeError` if there
-        is no such part."""
+        """Set an attribute of a module or class, and return its old value. Raises `AttributeError` if it does not
+        exist."""
         before = getattr(target, name)
         own = vars(target).get(name, _INHERITED)
         setattr(target, name, value)
@@ -27,7 +27,7 @@ class Patches:
         return before
 
     def undo(self) -> None:
-        """Put everything back, the latest first."""
+        """Restore all replaced attributes, in reverse order."""
         while self._replaced:
             target, name, own = self._replaced.pop()
             if own is _INHERITED:

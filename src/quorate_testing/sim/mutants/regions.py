@@ -1,4 +1,4 @@
-"""Planted bugs between regions: what is on its way to another one, and what may be forgotten before all have it."""
+"""Planted bugs in replication between regions, and in when data may be dropped before all regions have it."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""The list of mutants, and the one way to plant one.
+"""Registers mutants, and plants them.
 
-A mutant is a function that takes `Patches` and replaces what it has to; `@mutant(...)` registers it under its name with
-dashes. Its entry says in a sentence what the bug is, which checks may see it, and with which options it is hunted: the
-plain swarm, unless its conditions are so rare there that the hunt would take too long.
+A mutant is a function that takes `Patches` and replaces production code. `@mutant(...)` registers it under its name,
+with dashes. The entry describes the bug, the checks that can find it, and the options to search with. Those are the
+defaults, unless the bug would take too long to find with them.
 
-Invariants: one bug at a time in a process, and nothing of it stays; names are unique. `quorate sim --mutant`
-takes these names, so a released one never changes.
+A process has at most one planted bug at a time. Names are unique, and a released name never changes, because `quorate
+sim --mutant` accepts it.
 """
 
 from __future__ import annotations
@@ -51,9 +51,9 @@ ALIASES: Final = {
 }
 """Released names of bugs in the consensus of 0.10, each with the closest bug of replica groups."""
 PLAIN: Final = SimOptions()
-"""The swarm as `quorate sim` runs it: nothing is chosen for the mutant's sake."""
+"""The default options of `quorate sim`."""
 SHORT: Final = SimOptions(seconds=20)
-"""The same, ended as soon as a bug that shows at once has shown: cheaper, and no narrower."""
+"""The default options with a shorter run, for bugs that show quickly."""
 
 Plant = Callable[[Patches], None]
 
@@ -65,14 +65,14 @@ class Mutant(msgspec.Struct, frozen=True):
     bug: str
     """What the code does wrong, in one sentence."""
     checks: tuple[str, ...]
-    """Which checks may see it (`docs/internals/simulator.md`); any other violation does not count as found."""
+    """The checks that can find the bug (`docs/internals/simulator.md`). Other violations do not count."""
     options: SimOptions
-    """What it is hunted with."""
+    """The options to search with."""
     why_these: str
-    """Why not with the plain swarm; empty if it is."""
+    """Why the default options do not suffice. Empty if they do."""
     unseen_because: str
-    """Why no seed shows it: which other safeguard covers it, or what the checks excuse. It is not hunted then; where
-    two safeguards cover for each other, another mutant switches off both. Empty for all others."""
+    """Why no seed can find the bug: another safeguard covers it, or the checks exempt it. Such a mutant is not searched
+    for. If two safeguards cover each other, another mutant disables both. Empty for all others."""
     plant: Plant
 
 
@@ -100,19 +100,19 @@ def mutant(
 
 
 def mutants() -> dict[str, Mutant]:
-    """All of them by name, subject by subject."""
+    """Return all mutants by name, ordered by subject."""
     for subject in SUBJECTS:
         importlib.import_module(f"quorate_testing.sim.mutants.{subject}")
     return dict(_mutants)
 
 
 def hunted() -> dict[str, Mutant]:
-    """Those that a hunt is to find."""
+    """Return the mutants that a search must find."""
     return {name: one for name, one in mutants().items() if not one.unseen_because}
 
 
 def named(name: str) -> Mutant:
-    """The mutant of this name; raises `CallerError`."""
+    """Return the mutant with this name. Raises `CallerError`."""
     found = mutants().get(ALIASES.get(name, name))
     if found is None:
         raise CallerError(f"there is no mutant '{name}'; `quorate sim --mutants` lists them: {', '.join(mutants())}")
@@ -121,8 +121,8 @@ def named(name: str) -> Mutant:
 
 @contextmanager
 def planted(name: str) -> Iterator[None]:
-    """Within this, the code has the bug `name`; "" is the code as it is. Afterwards, also after an exception, all is
-    as it was. Raises `CallerError` for an unknown name. Cannot be nested: two bugs at once would hide each other."""
+    """Plant the bug `name` for the duration of the block, or none if `name` is empty. Raises `CallerError` for an
+    unknown name. Cannot be nested, because two bugs could hide each other."""
     if not name:
         yield
         return

@@ -1,4 +1,4 @@
-"""Planted bugs in what a read, or a listing, answers."""
+"""Planted bugs in the replies to reads and listings."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""What lies on which disk: the copies of an event, as replicas and as hints.
+"""Finds the copies of an event on all disks, in records and in hints.
 
-A hint is a copy like any other (SOSP 2007, §4.6) with one difference: it is on its way to its home and is removed as
-soon as that has it. So for the question whether a home may lose its disk, the hints kept for it count for nothing: its
-acknowledgement may be on its way, and the hint gone a moment later.
+A hint counts as a copy (SOSP 2007, §4.6), but is deleted as soon as its target replica has it. So hints do not count
+when deciding whether their target may lose its disk: the acknowledgement that deletes them may be in flight.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from quorate_testing.sim.observers.observer import hinted_clock, known_clock, re
 CLOCKS_REMEMBERED_MAX = 20_000
 
 Before = dict[bytes, bytes | None]
-"""Key → what it would hold if the unsynced batches of a disk were lost; only keys that these touched."""
+"""For each key with unsynced writes, its value if those writes were lost."""
 
 
 class Copies:
@@ -35,9 +34,9 @@ class Copies:
         staying: Callable[[bytes], Container[int]],
         region_of: Callable[[int], str] = lambda member: "",
     ) -> None:
-        """`synced`: only what has been synced is durable. `read`: who is read by the newest ring, for the clients of a
-        region; `all_replicas`: who keeps a key by any ring by which a write may have been acknowledged, in all regions
-        or for the clients of one; `staying`: whose records can be relied on."""
+        """If `synced`, only synced data is durable. The other arguments return members for a key: `read` its read
+        replicas in the newest ring, `all_replicas` its replicas in any ring that may have acknowledged a write, and
+        `staying` the replicas whose records can be relied on."""
         self._region_of = region_of
         self._disks = disks
         self._read = read
@@ -46,16 +45,18 @@ class Copies:
         self._synced = synced
         self._clocks: dict[tuple[bytes, bytes], VersionVector] = {}
         self.leaving: dict[int, bool] = {}
-        """Members that are about to be removed from the cluster: nothing that they hold can be relied on."""
+        """Members that are about to be removed, so their copies cannot be relied on."""
         self.gone: dict[int, bool] = {}
         """Members that were removed."""
         self.redirected: dict[bytes, list[tuple[int, VersionVector]]] = {}
-        """Storage key → (home that stays away, what a hint for it said until the key's other replicas took it over)."""
+        """For each key, (absent replica, clock) of the hints that were handed to the key's other replicas instead."""
 
     def count(self, stored_key: bytes, dot: Dot, strict: bool, quorum: bool = True, region: str = "") -> int:
-        """How many nodes hold the event `dot` durably: of the side that is read by the newest ring, if only replicas
-        count (`strict`; `checks/ring_changes.py` says why that is enough to ask if W was that of the bucket at least,
-        `quorum`), or of all, as replicas or in hints. `region`: where it was acknowledged; the others do not count."""
+        """Return the number of nodes in `region` that hold the event `dot` durably.
+
+        If `strict`, only replicas count. With `quorum`, the write's W was at least the bucket's, so only the read
+        replicas of the newest ring count (see `checks/ring_changes.py`). Without `strict`, all records and hints count.
+        """
         holders = [member for member in self._disks if covers(self._durable_clock(member, stored_key), dot)]
         if strict:
             wanted = (self._read if quorum else self._keepers)(stored_key, region)
@@ -79,15 +80,15 @@ class Copies:
         ]
 
     def home_knows(self, home: int, stored_key: bytes, clock: VersionVector) -> bool:
-        """Does the replica `home` durably hold all of `clock`?"""
+        """True if the replica `home` durably holds everything that `clock` covers."""
         return descends(self._durable_clock(home, stored_key), clock)
 
     def knows(self, member: int, stored_key: bytes) -> VersionVector:
-        """What the disk of `member` knows of a key; nothing if the record there is damaged."""
+        """Return the clock of a key on this member's disk. Empty if the record is damaged."""
         return self._clock(stored_key, self._disks[member].values[Space.DATA].get(stored_key))
 
     def hints_left(self) -> dict[int, int]:
-        """Member → how many hints it holds; members without any are left out."""
+        """Return the number of hints on each member that has any."""
         return {
             member: len(disk.keys[Space.HINTS])
             for member, disk in self._disks.items()
@@ -95,7 +96,7 @@ class Copies:
         }
 
     def hinted_clock(self, member: int, stored_key: bytes, except_home: int) -> VersionVector:
-        """What the hints of `member` know of a key, those for `except_home` left out."""
+        """Return the joined clock of this member's hints for a key, except those for `except_home`."""
         known: VersionVector = {}
         for home in self._disks:
             stored = self._disks[member].values[Space.HINTS].get(hint_key(home, stored_key))
@@ -104,7 +105,7 @@ class Copies:
         return known
 
     def hold_all(self, acked_clocks: Mapping[bytes, VersionVector], members: Sequence[int]) -> bool:
-        """Do these members have every acknowledged event durably?"""
+        """True if these members durably hold every acknowledged event."""
         for stored_key, acked in acked_clocks.items():
             clocks = [self._durable_clock(member, stored_key) for member in members]
             if not all(any(covers(clock, dot) for clock in clocks) for dot in acked.items()):
@@ -119,10 +120,11 @@ class Copies:
         others_may_lose_unsynced: bool,
         lost_too: Sequence[int] = (),
     ) -> bool:
-        """Would every acknowledged event still be on another disk if `victim` lost its disk, or its unsynced data?
+        """True if every acknowledged event would survive on another disk if `victim` lost its disk or its unsynced
+        data.
 
-        What a store acknowledges with W=2 it promises to keep through one loss, not through any number of them. So a
-        fault asks here first. `others_may_lose_unsynced`: count only what the other disks have synced.
+        A write with W=2 survives one loss, not any number of them, so each fault asks here first. With
+        `others_may_lose_unsynced`, only the synced data of other disks counts.
         """
         unsynced = {
             member: (disk.without_unsynced(), disk.without_unsynced(Space.HINTS))
@@ -142,7 +144,8 @@ class Copies:
                 if (member != victim or not wiped) and member not in absent:
                     clocks = self._clocks_without(member, stored_key, *unsynced[member], (victim, *lost_too))
                     (kept if self._region_of(member) == region else elsewhere).extend(clocks)
-            # What a region has, it has to keep, for its own readers. What it does not have yet may be elsewhere.
+            # A region must keep the events that it has, for its own readers. Events that it still lacks may be
+            # elsewhere.
             held = join(self.knows(victim, stored_key), self.hinted_clock(victim, stored_key, victim))
             for dot in acked.items():
                 if not any(covers(clock, dot) for clock in kept) and (
@@ -154,7 +157,8 @@ class Copies:
     def _clocks_without(
         self, member: int, stored_key: bytes, data: Before, hints: Before, victims: Container[int]
     ) -> list[VersionVector]:
-        """What `member` surely keeps of a key: `data` and `hints` tell what the loss of unsynced batches leaves."""
+        """Return the clocks that `member` is sure to keep for a key. `data` and `hints` show what survives a power
+        cut."""
         values = self._disks[member].values
         clocks: list[VersionVector] = []
         if member in self._staying(stored_key):
@@ -178,7 +182,7 @@ class Copies:
         disk = self._disks[member]
         clocks: list[VersionVector] = []
         if not disk.values[Space.HINTS]:
-            return clocks  # Nearly always, and this is asked at every acknowledgement.
+            return clocks  # The common case, and this runs at every acknowledgement.
         for home in self._disks:
             key = hint_key(home, stored_key)
             if key in disk.values[Space.HINTS] and (not region or home in self._keepers(stored_key, region)):
@@ -188,7 +192,7 @@ class Copies:
         return clocks
 
     def _clock(self, stored_key: bytes, stored: bytes | None) -> VersionVector:
-        """Remembered by the bytes, since faults ask for all keys again and again."""
+        """Return a record's clock. Cached by its bytes, because faults repeatedly ask for all keys."""
         if stored is None:
             return {}
         clock = self._clocks.get((stored_key, stored))

@@ -1,9 +1,8 @@
-"""The observer: sees every record that reaches a disk, and so knows which dots each write got.
+"""Observes every record that reaches a disk, to learn which dots each write got.
 
-A client learns from an acknowledgement only a context. To judge histories exactly, the checkers need the dots
-themselves. The observer reads them from the records as they are stored, as replicas or in hints, and checks on the way
-what must hold of every record at every moment: its invariants, and that one dot of one key stands for one event for
-ever, on all replicas, in all hints and over all incarnations of all disks.
+An acknowledgement gives a client only a context, but the checks need the dots. The observer reads them from records and
+hints as they are stored. It also checks each record's invariants, and that a dot of a key always identifies the same
+event, on every disk and in every hint.
 """
 
 from __future__ import annotations
@@ -26,10 +25,10 @@ from quorate_testing.sim.observers.tombstones import Graves
 
 
 class Observer:
-    """Dots by key, and their writes. `violations` collects what must not be."""
+    """Tracks the dots of each key and their writes, and collects `violations`."""
 
     def __init__(self, judges: bool = True) -> None:
-        """`judges`: False if it only passes writes on to `on_write`."""
+        """If `judges` is false, the observer checks nothing, and only passes writes to `on_write`."""
         self._judges = judges
         self.dots: dict[bytes, dict[Dot, Sibling]] = {}
         self.violations: list[Violation] = []
@@ -37,21 +36,22 @@ class Observer:
         """(storage key, dot) of values whose lifetime was changed after they had been written."""
         self._seen_clocks: dict[tuple[bytes, Dot], VersionVector] = {}
         self._learned: dict[tuple[bytes, Dot], VersionVector] = {}
-        """What a dot has replaced in the second round of its put."""
+        """The clock that each dot replaced in the second round of its put."""
         self._dots_of_value: dict[tuple[bytes, bytes], list[Dot]] = {}
         self._dots_of_operation: dict[tuple[bytes, int], list[Dot]] = {}
         self._bodies_seen: dict[bytes, dict[bytes, None]] = {}
         self._acked_clocks: dict[bytes, VersionVector] = {}
         self.other_hints: Callable[[int, int, bytes], VersionVector] = lambda member, home, key: {}
-        """(member, home, storage key) → what this member's hints for homes other than `home` know of the key."""
+        """Called with (member, home, storage key). Returns the clock of the member's hints for replicas other than
+        `home`."""
         self.on_hint_removed: Callable[[int, int, bytes, VersionVector], None] = lambda *hint: None
         """Called with (member, home, storage key, the clock that the hint held)."""
         self.graves: Graves | None = None
         self.on_write: Callable[[int, Space, bytes, bytes | None], None] | None = None
-        """Called with (member, space, key, value; None: it is removed) before anything is judged."""
+        """Called with (member, space, key, value) before any check. The value is None for a deletion."""
 
     def of_member(self, member: int) -> Callable[[Space, bytes, bytes | None, bytes | None], None]:
-        """The observer of one member's disk."""
+        """Return the callback that observes one member's disk."""
 
         def observe(space: Space, key: bytes, old: bytes | None, new: bytes | None) -> None:
             if self.on_write is not None:
@@ -101,48 +101,48 @@ class Observer:
             self.stored(member, key, body, lambda: join(before, self.other_hints(member, home, key)))
 
     def dots_of(self, write: WriteEntry) -> list[Dot]:
-        """Every dot that `write` has got so far; retries through several coordinators give several."""
+        """Return every dot that `write` has so far. Retries through different coordinators create several."""
         if write.operation:
             return self._dots_of_operation.get((write.storage_key, write.operation), [])
         return self._dots_of_value.get((write.storage_key, write.value), [])
 
     def acked_dots(self, write: WriteEntry, clock: VersionVector) -> list[Dot]:
-        """The dots that an acknowledgement with this clock vouches for: one of them is the acknowledged event."""
+        """Return the dots of `write` that an acknowledgement's clock covers. One of them is the acknowledged event."""
         return [dot for dot in self.dots_of(write) if covers(clock, dot)]
 
     def seen_clock(self, storage_key: bytes, dot: Dot) -> VersionVector:
-        """What the coordinator of `dot` held or was told of: the context of a write that replaces everything."""
+        """Return the clock that the coordinator of `dot` knew. A write without a context replaces all of it."""
         return self._seen_clocks.get((storage_key, dot), {})
 
     def second_round(self, key: bytes, dot: Dot, clock: VersionVector) -> None:
-        """The put of `dot` has come to its second round, in which it replaces what `clock` covers as well."""
+        """Record that the second round of the put `dot` also replaces what `clock` covers."""
         others = {**clock, dot[0]: min(clock.get(dot[0], 0), dot[1] - 1)}
         for known in (self._learned, self._seen_clocks):
             known[key, dot] = join(known.get((key, dot), {}), others)
 
     def acknowledged(self, write: WriteEntry, clock: VersionVector) -> None:
-        """Note that the client was told so: from now on no fault may take the last copy of it."""
+        """Record an acknowledgement. From now on, no fault may destroy the last copy of the write."""
         acked = self._acked_clocks.setdefault(write.storage_key, {})
         dots = self.acked_dots(write, clock) or list(clock.items())
         for actor, counter in dots:
             acked[actor] = max(acked.get(actor, 0), counter)
 
     def acknowledged_clock(self, key: bytes, clock: VersionVector) -> None:
-        """The same for a write of elements: all that its coordinator knew."""
+        """Record the acknowledgement of a write of elements, which covers its coordinator's whole clock."""
         self._acked_clocks[key] = join(self._acked_clocks.get(key, {}), clock)
 
     def collected(self, key: bytes, clock: VersionVector) -> None:
-        """All that `clock` covers was removed with proof: no disk need hold it from now on."""
+        """Record that everything under `clock` was collected, so no disk needs to hold it any more."""
         acked = self._acked_clocks.get(key)
         if acked is not None:
             self._acked_clocks[key] = {actor: last for actor, last in acked.items() if not covers(clock, (actor, last))}
 
     def acked_clocks(self) -> dict[bytes, VersionVector]:
-        """Storage key → a clock that covers every acknowledged event."""
+        """Return, for each storage key, a clock that covers every acknowledged event."""
         return self._acked_clocks
 
     def stored(self, member: int, key: bytes, body: bytes, before: Callable[[], VersionVector]) -> None:
-        """`member` holds `body`, a record of `key`; `before` tells what it knew of the key until now."""
+        """Record that `member` has stored the record `body`. `before` gives the key's previous clock on that member."""
         seen = self._bodies_seen.setdefault(key, {})
         if body in seen:
             return
@@ -168,7 +168,7 @@ class Observer:
     def _new_dot(
         self, member: int, key: bytes, sibling: Sibling, record: Record, before: Callable[[], VersionVector]
     ) -> None:
-        """`sibling`, of `record`, is on a disk for the first time."""
+        """Record a sibling that has reached a disk for the first time."""
         dot = sibling.dot
         self.dots[key][dot] = sibling
         if sibling.operation and not is_derived(sibling.operation):
@@ -180,10 +180,10 @@ class Observer:
 
 
 def surely_seen(record: Record, dot: Dot) -> VersionVector:
-    """What the coordinator of `dot` knew, by the first record with it: all that the record knows and does not show.
+    """Return the clock that the coordinator of `dot` certainly knew: all that its first record covers but lacks.
 
-    The disk before tells too little: what arrived in the same turn as the put was seen and is in the same batch. What
-    stands beside `dot` may have arrived after it.
+    The disk's previous state is too old, because events from the same turn are in the same batch. Siblings beside `dot`
+    may have arrived after it.
     """
     seen = dict(record.clock)
     seen[dot[0]] = dot[1] - 1
@@ -206,7 +206,7 @@ def readable_record(key: bytes, stored: bytes | None) -> Record | None:
 
 
 def known_clock(key: bytes, stored: bytes | None) -> VersionVector:
-    """What an envelope from a disk knows: nothing if it is damaged."""
+    """Return the clock of a stored record. Empty if the record is damaged."""
     record = readable_record(key, stored)
     return {} if record is None else record.clock
 
@@ -220,5 +220,5 @@ def readable_hint(stored_key: bytes, stored: bytes | None) -> Hint | None:
 
 
 def hinted_clock(hint: Hint | None) -> VersionVector:
-    """What a hint knows: nothing if it is damaged."""
+    """Return the clock of a hint. Empty if the hint is damaged."""
     return {} if hint is None else decode_record(hint.body).clock

@@ -1,10 +1,9 @@
-"""The rings of a simulated cluster, as its nodes come to go by them: which is the newest, and who counts by which.
+"""Tracks the rings that the nodes of a simulated cluster adopt, and each key's replicas in them.
 
-What is judged while memberships change is judged by more than one ring, since a coordinator may go by an older one than
-the newest: a copy that was counted under any ring of late counts (`all_replicas`), but only copies on members that stay
-are relied on when a fault asks whether it may take a disk (`staying`).
+During a membership change, a coordinator may use an older ring. So a copy counts if it is on a replica of any recent
+ring (`all_replicas`). But a fault that destroys a disk may rely only on members that stay (`staying`).
 
-It checks on the way what nodes must never do: go by two rings of one version, or by an older one again.
+This also checks that no two rings have the same version, and that no node returns to an older ring.
 """
 
 from __future__ import annotations
@@ -25,23 +24,23 @@ from quorate.metadata.placement.regions import regions_of
 from quorate_testing.sim.base.history import Violation
 
 RECENT_US = 30_000_000
-"""A request under a ring that was superseded longer ago than this has ended, one way or the other."""
+"""All requests under a ring have ended this long after the ring was superseded."""
 
 
 class KnownRing(msgspec.Struct):
-    """A ring that some node went by."""
+    """A ring that some node has adopted."""
 
     value: RingValue
     metadata: ClusterMetadata
     joints: dict[str, JointPlacements]
-    """As each region sees them; "": the first."""
+    """The placements as each region sees them. "" stands for the first region."""
     quorums: dict[bytes, Quorum]
     superseded_us: int = -1
-    """When a node first went by a newer one; -1: none does."""
+    """When a node first adopted a newer ring. -1 if none has."""
     placed: dict[tuple[str, bytes], JointPlacement] = {}
 
     def placement(self, stored_key: bytes, region: str = "") -> JointPlacement:
-        """Who reads and keeps a key by this ring, where clients of `region` use it."""
+        """Return the key's read and write replicas in this ring, for clients of `region`."""
         found = self.placed.get((region, stored_key))
         if found is None:
             scheme = self.quorum(stored_key).scheme
@@ -63,26 +62,26 @@ class KnownRing(msgspec.Struct):
         return self.quorums.get(bucket_of_storage_key(stored_key), self.quorums[DEFAULTS])
 
     def r(self, stored_key: bytes) -> int:
-        """How many replicas a read of the key takes now."""
+        """Return the number of replicas that a read of the key needs now."""
         quorum = self.quorum(stored_key)
         return quorum.before.r if self.joints[""].reads_before else quorum.r
 
 
 class Rings:
-    """All that were seen of late, the newest last."""
+    """The recently adopted rings, with the newest last."""
 
     def __init__(self, founding: RingValue, now_us: Callable[[], int]) -> None:
         self._now_us = now_us
         self._ids: dict[tuple[int, int], RingValue] = {}
         self._gone_by: dict[int, tuple[int, int]] = {}
         self._left: list[tuple[int, int, RingValue]] = []
-        """(when, which member, which ring it went by no more)"""
+        """(time, member, ring) for each time that a member moved on from a ring."""
         self._recent: list[KnownRing] = []
         self.violations: list[Violation] = []
         self.on_newest: list[Callable[[Transition | None, StagedRing], None]] = []
-        """Each is called with the plan that was under way, and the ring that is the newest from now on."""
+        """Each callback receives the plan that was in progress, and the new newest ring."""
         self.gone_by_now: Callable[[], list[int]] = list
-        """The ring versions that members which run go by."""
+        """Returns the ring versions that the running members use."""
         self._learn(founding)
 
     @property
@@ -94,7 +93,7 @@ class Rings:
         return self._recent[-1].metadata.ring
 
     def adopted(self, number: int, value: RingValue) -> None:
-        """The member goes by `value` from now on."""
+        """Record that a member has adopted the ring `value`."""
         last = self._gone_by.get(number, (0, 0))
         if value.position < last:
             message = f"n{number} goes by the ring {value.position}, and went by {last} before"
@@ -109,11 +108,11 @@ class Rings:
             self._learn(value)
 
     def forget(self, number: int) -> None:
-        """The member lost its disk: it may begin with any ring."""
+        """Forget the ring of a member that lost its disk. It may start again with any ring."""
         self._gone_by.pop(number, None)
 
     def homes_without(self, number: int, stored_key: bytes) -> list[tuple[int, ...]]:
-        """Who keeps a key by each ring of late by which this member does not."""
+        """Return the key's replicas in each recent ring in which this member is not one of them."""
         found = [known.placement(stored_key).all_replicas for known in self.recent()]
         return [write_replicas for write_replicas in found if number not in write_replicas]
 
@@ -131,7 +130,7 @@ class Rings:
             tell(before, metadata.ring)
 
     def recent(self) -> list[KnownRing]:
-        """Those by which a request may have been carried out that is answered now."""
+        """Return the rings under which a request that completes now may have run."""
         now_us = self._now_us()
         oldest = min(self.gone_by_now(), default=0)
         self._recent = [
@@ -144,15 +143,15 @@ class Rings:
         return self._recent
 
     def replicas(self, stored_key: bytes, region: str = "") -> tuple[int, ...]:
-        """Who is read, by the newest ring, where clients of `region` use a key."""
+        """Return the key's read replicas in the newest ring, for clients of `region`."""
         return self.newest.placement(stored_key, region).read_replicas
 
     def write_replicas(self, stored_key: bytes) -> tuple[int, ...]:
-        """Who keeps a key, in all regions, by the newest ring."""
+        """Return the key's replicas in all regions, in the newest ring."""
         return self.newest.placement(stored_key).all_replicas
 
     def all_replicas(self, stored_key: bytes, region: str = "") -> dict[int, bool]:
-        """Who keeps a key by any ring of late: in all regions, or for the clients of `region`."""
+        """Return the key's replicas in any recent ring: in all regions, or for clients of `region`."""
         found: dict[int, bool] = {}
         for known in self.recent():
             placement = known.placement(stored_key, region)
@@ -160,7 +159,7 @@ class Rings:
         return found
 
     def staying(self, stored_key: bytes) -> list[int]:
-        """Who keeps a key by the newest ring, on both its sides."""
+        """Return the members that are replicas of the key both before and after the newest ring's plan."""
         found: dict[int, bool] = {}
         for region in self.newest.joints:
             sides = self.newest.placement(stored_key, region).sides
@@ -182,12 +181,12 @@ class Rings:
                 found.append([home])
             elif len(regions) == 1:
                 found.append(list(regions[0]))
-            else:  # One in each region, which passes it on.
+            else:  # One replica in each region, which forwards it to the others.
                 found += [list(chosen) for chosen in product(*regions)]
         return found
 
     def one_kept_until_us(self, bucket: bytes) -> int:
-        """When a member last went by a ring by which `bucket` keeps only one of concurrent values; -1: never."""
+        """Return when a member last used a ring in which `bucket` keeps no siblings. -1 if none ever did."""
         members = {member.number: True for member in self.ring.members}
         gone_by = [(self._now_us(), number, self._ids[position]) for number, position in self._gone_by.items()]
         found = [-1]

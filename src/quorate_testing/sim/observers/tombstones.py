@@ -1,13 +1,13 @@
-"""What was collected, and whether it might be: tombstones and expired values that left a disk for good (check G).
+"""Tracks the tombstones and expired values that nodes collect, and checks that each collection was allowed.
 
-A record may shrink only by siblings that have been dead for longer than `grace`. It may go as a whole only while all
-replicas of its key know what it knew, or have removed it for the same reason: that is the proof. The Dynamo paper has
-no such proof. The other reason to remove a record is that the ring does not
-place it there any more; then all who keep it must know what it knew (check "stray"). After a collection
-nothing that it had replaced may be on the disk of any replica again (check Z), whether by a late hint, a late message,
-repair, or a node that was away.
+A node may drop only siblings that have been dead for longer than `grace`. It may remove a whole record only with proof
+that every replica has the same clock, or has already collected it. (The Dynamo paper has no such proof.) A node may
+also remove a record that the ring no longer places on it, once all replicas have it (check "stray").
 
-The graves also complete the other checks: what was collected was not lost (D), and need not be known to a read (R).
+After a collection, the replaced values must not reappear on any replica (check "resurrection"), whether through a late
+hint, a late message, repair, or a node that was away.
+
+Other checks use this too: a collected write is not lost, and a read need not know of it.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from quorate_testing.sim.base.history import Violation, covers
 
 
 def dead_since_ms(sibling: Sibling) -> int:
-    """Since when (Unix milliseconds) nobody is to see it, but not before it was written, which a clock that was hours
-    ahead makes later than the expiry; 0: it lives."""
+    """Return when the sibling was deleted or expired, in Unix milliseconds, or 0 if it never is. The result is never
+    before its timestamp, which can follow the expiry if the writer's clock was ahead."""
     written_ms = sibling.time >> 16
     if sibling.kind == TOMBSTONE:
         return max(written_ms, sibling.expiry_ms)
@@ -36,12 +36,13 @@ def dead_since_ms(sibling: Sibling) -> int:
 
 
 def _names(sibling: Sibling) -> tuple[int, int]:
-    """Those by which another write can end it."""
+    """Return the operation ids by which another write can replace this sibling."""
     return sibling.operation, name_of_operation(sibling.operation) if sibling.operation else 0
 
 
 def _as_read(record: Record) -> list[Sibling]:
-    """Its siblings, with the lifetimes that readers see: a later value without a context shortens an earlier one's."""
+    """Return the siblings with the expiry that readers see. A later value without a context shortens an earlier
+    one's."""
     shown = {sibling.dot: sibling for sibling in live_siblings(record, 0)}
     return [shown.get(sibling.dot, sibling) for sibling in record.siblings]
 
@@ -57,48 +58,48 @@ class Graves:
         replicas: Callable[[bytes], tuple[int, ...]],
         known: Callable[[int, bytes], VersionVector | None],
     ) -> None:
-        """`horizon_ms`: what has been dead since later must still be there. `known`: what a member's disk knows of a
-        key, None if nobody can say (it was wiped or damaged a moment ago)."""
+        """Siblings that died after `horizon_ms()` must not be collected yet. `known` returns a key's clock on a
+        member's disk, or None if that was just wiped or damaged."""
         self._horizon_ms = horizon_ms
         self._now_us = now_us
         self._known = known
         self.homes_of: Callable[[int, bytes], tuple[int, ...]] = lambda member, key: replicas(key)
-        """(member, storage key) → who keeps the key by the ring that this member goes by."""
+        """Called with (member, storage key). Returns the key's replicas in the ring that this member uses."""
         self.homes_of_late: Callable[[int, bytes], list[tuple[int, ...]]] = lambda member, key: [replicas(key)]
-        """The same by each ring of late that does not name this member."""
+        """Like `homes_of`, for each recent ring in which this member is not a replica of the key."""
         self.has_left: Callable[[int], bool] = lambda member: False
-        """Is it no member any more? Then a majority of the homes is enough."""
+        """Returns True for a former member, which needs only a majority of the replicas to take its data."""
         self.set_back: Callable[[int], bool] = lambda member: False
-        """Was the disk of this member set back to an older state, so that it may hold what was collected?"""
+        """Returns True if this member's disk was rolled back, so it may hold collected values."""
         self.violations: list[Violation] = []
         self.siblings: dict[bytes, dict[Dot, Sibling]] = {}
         self.removals: dict[bytes, list[tuple[int, VersionVector]]] = {}
-        """Storage key → (true time, clock of a record that went as a whole), in the order of time."""
+        """For each key, (true time, clock) of each removal of its whole record, in time order."""
         self.clocks: dict[bytes, VersionVector] = {}
-        """Storage key → the join of those clocks."""
+        """For each key, the join of the clocks in `removals`."""
         self._removed_by: dict[tuple[int, bytes], VersionVector] = {}
         self.collected = 0
-        """Siblings, on all disks."""
+        """Number of siblings collected on all disks."""
         self.last_write_wins: Callable[[bytes], bool] = lambda key: False
-        """Is the key in a bucket that keeps only the latest of concurrent values?"""
+        """Returns True if the key's bucket uses last-write-wins."""
         self.on_removed: Callable[[bytes, VersionVector], None] = lambda key, clock: None
-        """Called with the key and the clock of each record that went as a whole."""
+        """Called with the key and the clock of each record that was removed whole."""
 
     def forget(self, member: int) -> None:
-        """The disk of this member was set back: it has not removed anything."""
+        """Forget the removals of a member whose disk was rolled back."""
         self._removed_by = {place: clock for place, clock in self._removed_by.items() if place[0] != member}
 
     def covers(self, key: bytes, clock: VersionVector) -> bool:
-        """Was all that `clock` knows collected?"""
+        """True if everything that `clock` covers was collected."""
         return descends(self.clocks.get(key, {}), clock)
 
     def shrunk(
         self, member: int, key: bytes, old: Record, new: Record | None, replaced: VersionVector | None = None
     ) -> None:
-        """`member` held `old` and now holds `new`, with the same clock; None: nothing. `replaced`: what the siblings of
-        `new` may have replaced after they were made, in the second round of their puts."""
+        """Check a record that shrank from `old` to `new` with the same clock. `new` is None if it was removed.
+        `replaced` covers what the remaining siblings may have replaced in the second round of their puts."""
         if new is None and self.set_back(member):
-            if self.covers(key, old.clock):  # By others, now or long ago.
+            if self.covers(key, old.clock):  # Other replicas have already collected it.
                 self._remember(member, key, old.clock)
                 return
             if not self._is_dead(old):
@@ -112,13 +113,13 @@ class Graves:
         horizon_ms = self._horizon_ms()
         alive = any(not 0 < dead_since_ms(sibling) <= horizon_ms for sibling in gone)
         if alive and winner(old.siblings).dot in kept and self.last_write_wins(key):
-            return  # Resolved, here or where less was known: the bucket had kept siblings, or a fallback merged hints.
+            return  # A conflict was resolved: the bucket had kept siblings, or a fallback had merged hints.
         is_settled = new is not None and self.last_write_wins(key) and _is_settled(old, new)
         buried = self.siblings.setdefault(key, {})
         known = [one for one in gone if 0 < dead_since_ms(one) <= horizon_ms]
         known += new.siblings if new is not None else []
         ended = {operation for one in known for operation in (one.operation, *one.ends) if operation}
-        """Writes of which another version is kept or was dead, or that had ended with it: readers went by that one."""
+        """Operation ids of writes that have another surviving or dead version, which is the one that readers saw."""
         for sibling in gone:
             since_ms = dead_since_ms(sibling)
             if (since_ms == 0 or since_ms > horizon_ms) and ended.isdisjoint(_names(sibling)):
@@ -135,7 +136,7 @@ class Graves:
             self._removed(member, key, old.clock)
 
     def _is_dead(self, record: Record) -> bool:
-        """Has all of it been dead for long enough to be collected, each write by one of its attempts?"""
+        """True if each write in the record has an attempt that has been dead for long enough to be collected."""
         horizon_ms = self._horizon_ms()
         siblings = _as_read(record)
         dead = [sibling for sibling in siblings if 0 < dead_since_ms(sibling) <= horizon_ms]
@@ -143,7 +144,7 @@ class Graves:
         return all(sibling in dead or not ended.isdisjoint(_names(sibling)) for sibling in siblings)
 
     def _given_up(self, member: int, key: bytes, old: Record) -> None:
-        """`member` held old copies and has removed one: what that knew was collected, or is elsewhere."""
+        """Check the removal of an outdated copy: its events must have been collected, or be on other replicas."""
         left = self.clocks.get(key, {})
         for other in self.homes_of(member, key):
             known = self._known(other, key) if other != member else {}
@@ -167,10 +168,10 @@ class Graves:
         self._removed_by[member, key] = join(self._removed_by.get((member, key), {}), clock)
 
     def _handed_over(self, member: int, key: bytes, old: Record) -> None:
-        """`member` has removed what it does not keep any more."""
+        """Check the removal of a record by a member that is no longer its replica."""
         if bucket_of_storage_key(key) == BUCKET_REGISTERS:
-            return  # It may have held a write that was never decided. What was is judged by `check_registers`.
-        # It may have asked under one ring, and go by the next: whoever is new there gets it from the others.
+            return  # The record may have held an undecided write. `check_registers` covers the decided ones.
+        # The member may have checked under the previous ring. New replicas get the record from the others.
         late = self.homes_of_late(member, key)
         lacking = [self._ignorant(member, key, old.clock, write_replicas) for write_replicas in late]
         minorities = [(len(write_replicas) - 1) // 2 if self.has_left(member) else 0 for write_replicas in late]
@@ -181,7 +182,7 @@ class Graves:
     def _ignorant(
         self, member: int, key: bytes, clock: VersionVector, write_replicas: tuple[int, ...]
     ) -> list[tuple[int, VersionVector]]:
-        """Those of `write_replicas` that neither know `clock` nor have removed what they knew, with what they know."""
+        """Return the `write_replicas` that neither cover `clock` nor have collected the key, each with its clock."""
         found = []
         for other in write_replicas:
             known = self._known(other, key) if other != member else None
@@ -190,7 +191,7 @@ class Graves:
         return found
 
     def stored(self, member: int, key: bytes, record: Record) -> None:
-        """`member` wrote `record`: does it hold anything that a removed record had replaced?"""
+        """Check that a stored record holds no value that a collected record had replaced."""
         clock = self.clocks.get(key)
         if clock is None:
             return
@@ -201,7 +202,7 @@ class Graves:
                 self.violations.append(Violation(Check.RESURRECTION, message))
 
     def with_collected(self, key: bytes, final: Record) -> Record:
-        """`final` as if nothing of it had been collected, for the checks of what was lost."""
+        """Return `final` with its collected siblings restored, for the lost-write check."""
         buried = self.siblings.get(key)
         if not buried:
             return final
@@ -209,12 +210,13 @@ class Graves:
         return Record(join(final.clock, self.clocks.get(key, {})), [standing[dot] for dot in sorted(standing)])
 
     def excuses(self, key: bytes, dot: Dot, until_us: int) -> bool:
-        """Had a record that knew `dot` been removed by then, so that a read need not know it?"""
+        """True if a record that covered `dot` was removed by `until_us`, so a read need not know of it."""
         return any(time_us <= until_us and covers(clock, dot) for time_us, clock in self.removals.get(key, ()))
 
 
 def _is_settled(old: Record, new: Record) -> bool:
-    """True if a value stays, and all that is gone is deleted, hidden or expiring: `conflicts` changes."""
+    """True if a value remains and all removed siblings were deleted, hidden or expiring, as when `conflicts`
+    changes."""
     kept = {sibling.dot for sibling in new.siblings}
     shown = [sibling for sibling in live_siblings(old, 0) if not sibling.expiry_ms]
     return bool(live_siblings(new, 0)) and all(sibling.dot in kept for sibling in shown)

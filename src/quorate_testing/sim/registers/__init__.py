@@ -1,7 +1,6 @@
-"""Linearizability of single registers (Herlihy and Wing, TOPLAS 1990): two judges, and what is brought before them.
+"""Checks the linearizability of single registers (Herlihy and Wing, TOPLAS 1990).
 
-`history` says what an operation on a register is. `zones` judges writes of unique values in O(n log n), `search` judges
-compare-and-set as well, within a bound. `of_history` makes registers of a simulated run, to measure how often the store
-behaved like one, which it does not promise. `metadata` makes registers of what operators did to the ring and to
-buckets, where it is promised.
+`history` defines the operations. `zones` checks writes of unique values in O(n log n). `search` also handles
+compare-and-set, within a bound. `from_history` measures how often ordinary keys were linearizable, which the store does
+not guarantee. `metadata` checks the ring and bucket settings, where it does.
 """

@@ -1,27 +1,22 @@
-"""Registers from a simulated run: how often did keys of the store behave like one?
+"""Measures how often the keys of a simulated run behaved like linearizable registers.
 
-This is measured and not demanded. Quorate promises convergence, causality and what quorums give, and no linearizable
-registers, for two reasons. A strict read may see a write that is not acknowledged yet on one replica, and the next one
-miss it on two others (SOSP 2007, §4.5, has no second phase of a read; ABD registers do). And last-write-wins orders
-puts without a context by the clocks of their coordinators, so one that is behind loses an acknowledged put to an
-earlier one, without any fault; on keys that are blindly overwritten all the time, sooner or later.
-What the figure is good for: a change of the code that makes it fall deserves a look.
+This is a measurement, not a check. Always-writable keys are not linearizable, for two reasons. A strict read may see an
+unacknowledged write on one replica, and the next read may miss it on two others (SOSP 2007, §4.5, has no write-back
+phase, unlike ABD registers). And last-write-wins orders puts by their coordinators' clocks, so a slow clock can lose an
+acknowledged put to an earlier one. A code change that lowers the figure deserves a look.
 
-A key is taken as a register if that can be said of it at all:
-- its bucket is strict and resolves by last-write-wins, so that a key holds one value and quorums meet;
-- it was never collected. A key that was forgotten reads as one that was never written.
-Its operations are:
-- *writes*: each put or delete is a write of its own number, which is unique where deletes, of which all leave nothing,
-  are not. It completes with its first acknowledgement. If nobody acknowledged it with a majority W, its end is open:
-  it may come to be seen at any time, or never.
-- *reads* with a majority R; others are left out, as nobody who asks one of three replicas expects the newest. What a
-  read has seen is told by its dots: the standing event is the latest of all that the answer's clock covers. So a
-  tombstone, and a value that had expired, are told from each other and from a key that was never written.
+A key counts as a register if its bucket is strict and last-write-wins, and the key was never collected. Its operations
+are:
 
-A write that was repeated under its operation id may have got several dots. It counts as one write; should its second
-dot bring it back after another write, the history is not linearizable, which is true of it.
+- *Writes*: each put or delete writes its own unique number, and completes at its first acknowledgement. Without an
+  acknowledgement by a majority, it may take effect at any time, or never.
+- *Reads* with a majority R. A read returns the latest event that its clock covers, which distinguishes tombstones,
+  expired values and keys that were never written.
 
-Zones judge a key in O(n log n), so no history is cut.
+A retried write may have several dots, but counts as one write. If its second dot restores it after another write, the
+history is not linearizable.
+
+The zone algorithm takes O(n log n), so no history is truncated.
 """
 
 from __future__ import annotations
@@ -51,7 +46,7 @@ STRANGE: Final = "an event that no disk has shown"
 
 
 class RegisterCounts(msgspec.Struct):
-    """How many keys were which; `first_bad` tells of one that was not."""
+    """The number of keys with each verdict. `first_bad` describes the first key that was not linearizable."""
 
     linearizable: int = 0
     not_linearizable: int = 0
@@ -71,7 +66,7 @@ class RegisterCounts(msgspec.Struct):
 
     @property
     def counts(self) -> dict[str, int]:
-        """Verdict → keys."""
+        """Return the number of keys for each verdict."""
         return {
             LINEARIZABLE: self.linearizable,
             NOT_LINEARIZABLE: self.not_linearizable,
@@ -82,8 +77,7 @@ class RegisterCounts(msgspec.Struct):
 def measure_registers(
     history: History, keys: Collection[bytes], observer: Observer, quorum: int, graves: Graves | None = None
 ) -> RegisterCounts:
-    """How many of `keys` (as `registers_of`) were linearizable registers. A key with fewer than one write and one read
-    says nothing, and is not counted."""
+    """Count how many of `keys` were linearizable. Keys without both a write and a read are not counted."""
     found = RegisterCounts()
     for operations in registers_of(history, keys, observer, quorum, graves).values():
         kinds = {operation.kind for operation in operations}
@@ -95,10 +89,10 @@ def measure_registers(
 def registers_of(
     history: History, keys: Collection[bytes], observer: Observer, quorum: int, graves: Graves | None = None
 ) -> dict[bytes, list[Operation]]:
-    """Storage key → its operations as a register, for those of `keys` that nobody has collected.
+    """Return the register operations of each of `keys` that was never collected.
 
-    `keys`: storage keys in strict last-write-wins buckets; `quorum`: a majority of the replicas of each, which is the
-    least r and w that count.
+    `keys` are storage keys in strict last-write-wins buckets. `quorum` is a majority of their replicas, and the
+    smallest r and w that count.
     """
     wanted = {key: True for key in keys if graves is None or key not in graves.clocks}
     writes: dict[bytes, list[WriteEntry]] = {key: [] for key in wanted}
@@ -140,8 +134,7 @@ def _write(write: WriteEntry, quorum: int) -> Operation:
 
 
 def _standing(read: ReadEntry, latest_first: list[Dot]) -> Dot | None:
-    """The event that the record of this answer held: what it shows, or else the latest of all that it covers; None if
-    it covers none."""
+    """Return the event that the read saw: its sibling, or else the latest event that its clock covers, or None."""
     if read.siblings:
         return read.siblings[0].dot
     return next((dot for dot in latest_first if covers(read.clock, dot)), None)

@@ -1,17 +1,16 @@
-"""Operations on one register, as their clients saw them, and what a judge says of all of them together.
+"""The operations on one register as their clients saw them, and the verdict on their history.
 
-A history is linearizable if each operation can be given one moment between its invocation and its completion such that,
-in the order of these moments, every one behaves as on a register that only one client uses. An operation precedes
-another if it completed before that was invoked; at equal times they overlap, so either may come first.
+A history is linearizable if each operation can take effect at one moment between its invocation and its completion, so
+that the results match those of a sequential register. An operation precedes another if it completed before the other
+was invoked. At equal times they overlap.
 
-What a client does not know is said, not guessed: an operation's outcome is
-- ok: it happened between `invoked_us` and `completed_us`, and `result` is what it answered;
-- failed: it surely did not happen, so it says nothing. That its value must not be seen follows by itself;
-- unknown: it may have happened once at any time from `invoked_us` on, or never. If somebody knows that nothing was
-  under way any more at some later time, that time is its `completed_us`: by then, or never.
+An operation's outcome is one of these:
+- ok: It took effect between `invoked_us` and `completed_us`.
+- failed: It had no effect, so its value must never be seen.
+- unknown: It took effect once after `invoked_us`, or never. A `completed_us` sets the latest possible time.
 
-The register begins with None, and nobody writes None except by a compare-and-set: so "nothing was there" is a value.
-A delete is a compare-and-set that expects `ANYTHING`.
+The register starts as None, and only a compare-and-set can write None. A delete is a compare-and-set that expects
+`ANYTHING`.
 """
 
 from __future__ import annotations
@@ -29,14 +28,14 @@ READ: Final = "read"
 WRITE: Final = "write"
 CAS: Final = "cas"
 ADD: Final = "add"
-"""An increment whose answer is not known. One that was answered is a compare-and-set of two numbers."""
+"""An increment with an unknown result. An increment with a known result is modelled as a compare-and-set."""
 
 
 class Expected(Enum):
-    """What a compare-and-set may expect besides one value."""
+    """The expectations of a compare-and-set that match more than one value."""
 
     ANYTHING = "anything"
-    """Also nothing."""
+    """Matches every value, including None."""
     SOMETHING = "something"
 
 
@@ -44,10 +43,10 @@ ANYTHING: Final = Expected.ANYTHING
 SOMETHING: Final = Expected.SOMETHING
 
 Value = Hashable
-"""Anything that can be compared; None is what the register holds in the beginning."""
+"""Any comparable value. A register starts as None."""
 
 NEVER_US: Final = 1 << 62
-"""When an operation of unknown outcome completes, if nobody has set a bound."""
+"""The completion time of an operation with an unknown outcome and no time bound."""
 
 
 class Operation(msgspec.Struct, frozen=True):
@@ -55,25 +54,25 @@ class Operation(msgspec.Struct, frozen=True):
 
     kind: Kind
     value: Value
-    """What a read answered, a write wrote, a compare-and-set was to write, or an increment was to add."""
+    """The value that was read, written, or to be added."""
     invoked_us: int
     completed_us: int | None = None
-    """None only where the outcome is unknown (or it failed): it may still take effect."""
+    """None only if the operation failed, or has an unknown outcome and may still take effect."""
     outcome: Outcome = OK
     expected: Value = None
-    """Of a compare-and-set: what must be there for it to write; a value, or an `Expected`."""
+    """For a compare-and-set, the value or `Expected` that the register must hold."""
     swapped: bool = True
-    """Of a compare-and-set that is ok: did it find what it expected? If not, it found something else."""
+    """For a completed compare-and-set, true if it found the expected value."""
     name: str = ""
-    """Who did it, for people."""
+    """Identifies the client in messages."""
 
     @property
     def ends_us(self) -> int:
-        """By when it happened, if it did."""
+        """Return the latest time at which the operation can have taken effect."""
         return NEVER_US if self.completed_us is None else self.completed_us
 
     def text(self) -> str:
-        """As one line for people."""
+        """Describe the operation in one line."""
         what = f"cas({self.expected!r} → {self.value!r})" if self.kind == CAS else f"{self.kind}({self.value!r})"
         if self.kind == CAS and self.outcome == OK and not self.swapped:
             what += " that found something else"
@@ -86,15 +85,15 @@ Verdict = Literal["linearizable", "not linearizable", "unknown"]
 LINEARIZABLE: Final = "linearizable"
 NOT_LINEARIZABLE: Final = "not linearizable"
 UNDECIDED: Final = "unknown"
-"""The judge gave up within its bound, or cannot judge such a history. It is counted, and never passes for good."""
+"""The checker reached its bound, or does not support this history. This never counts as a pass."""
 
 
 class Judgement(msgspec.Struct, frozen=True):
-    """What became of one register."""
+    """The verdict on one register."""
 
     verdict: Verdict
     explanation: str = ""
-    """Why it is not linearizable, or why nobody knows."""
+    """Why the history is not linearizable, or why it is undecided."""
     offenders: tuple[Operation, ...] = ()
     """The operations that contradict each other."""
     states: int = 0
@@ -102,10 +101,10 @@ class Judgement(msgspec.Struct, frozen=True):
 
 
 def checked(operations: Sequence[Operation]) -> list[Operation]:
-    """Those that say something: without what failed, and without reads whose answer nobody knows.
+    """Return the operations that constrain the history: all but failed ones, and reads without a result.
 
-    Raises `ValueError` for an operation that cannot be: one that completes before it is invoked, or that is ok and
-    does not complete, a write of None, or a compare-and-set whose answer is known while its outcome is not.
+    Raises `ValueError` for an impossible operation: one that completes before it is invoked, an ok one without a
+    completion, a write of None, or a compare-and-set with a known result and an unknown outcome.
     """
     kept = []
     for operation in operations:

@@ -1,26 +1,21 @@
-"""Where linearizability is promised: the ring and the buckets' properties, which the members decide one by one.
+"""The metadata check: changes of the ring and of bucket settings are linearizable.
 
-Each version of the cluster's metadata is one decision of a majority (`core/membership/ring_*.py`), so whatever
-operators do at whichever nodes, at once or one after the other, must look as if one register had done it: two joins at
-once serialise, and no conflict of rings exists. The simulator's operator writes down what he asked for and was told in
-an `OperatorLog`; here it becomes registers, and `check_metadata` judges them (check M).
+A majority decides each version of the metadata, so operators' changes at any nodes must behave like operations on one
+register. The simulated operator records requests and replies in an `OperatorLog`, and `check_metadata` checks them as
+registers.
 
-Registers are read where that is sound: from each ring that is newer than all before, when somebody first goes by it,
-and from every member when all is quiet. A single member's view at any other time may be old, and nobody is promised
-more. A ring is proposed by somebody who goes by the one before, so what a newest ring says was decided after the one
-before it had appeared: between the two lies the moment of the read.
+A single member's view may be stale, so registers are read at only two points: when any node first adopts a new ring,
+and on every member once the cluster is idle. A ring is proposed by a node that uses the previous one, so the read lies
+between the first appearances of the two.
 
-*A bucket's property* is a register whose every write has a value of its own, which zones judge.
+*A bucket setting* is a register with unique writes, which `zones` checks.
 
-*The plan under way* is a register with compare-and-set, which the search judges: a commit that succeeds is
-cas(None → plan), its end, by finishing or by an abort, is cas(plan → None), seen as a newest ring without it. Two plans
-at once, a plan that was acknowledged and lost, one that was reported as not done and began, or one that begins again
-after its end, all have no order. A plan that moves nothing is over with the decision that begins it; nobody sees it
-under way, so it only asks that no other was, as cas(None → None).
+*The current plan* is a register with compare-and-set, which `search` checks. A successful commit is cas(None → plan),
+and the plan's end or abort is cas(plan → None). This finds two concurrent plans, a lost plan, a refused plan that
+started, and a plan that restarted. A plan that moves nothing ends immediately, and is cas(None → None).
 
-Who gets no answer knows nothing: such an order may have been decided at any time, or never; but no later than all was
-quiet in the end, with every member up, and nothing proposed any more. Without that bound a lost decision could always
-be said to come yet.
+An unanswered request may have been decided at any time until the cluster became idle, or never. Without that bound, a
+lost decision could always be explained as still pending.
 """
 
 from __future__ import annotations
@@ -51,13 +46,13 @@ from quorate_testing.sim.registers.zones import judge_zones
 
 CHECK: Final = Check.METADATA
 PLANS: Final = "the plan under way"
-"""The name of the one register that is no bucket's property."""
+"""The name of the register that holds the current plan. All other registers are bucket settings."""
 ORDERS_MAX: Final = 100_000
-"""How many orders and sights a log keeps. A run gives some hundreds."""
+"""Maximum number of orders and observations in a log. A run produces a few hundred."""
 
 
 class Order(msgspec.Struct):
-    """One thing that an operator asked for: a property's new value, or that a plan begin."""
+    """One request of an operator: to change a setting, or to start a plan."""
 
     register: str
     value: Value
@@ -65,15 +60,15 @@ class Order(msgspec.Struct):
     answered_us: int | None = None
     outcome: Outcome = UNKNOWN
     moves: bool = True
-    """Of a plan: is anything moved, so that it lasts?"""
+    """For a plan, true if it moves data, and so does not end immediately."""
     by: str = ""
 
 
 class OperatorLog:
-    """What operators asked for, what they were told, and what was seen of it. Times are true times in µs."""
+    """The operators' requests, their replies, and the observed results. Times are true times in µs."""
 
     def __init__(self, beginnings: Mapping[str, Value] | None = None) -> None:
-        """`beginnings`: register → its value before anybody has set it, if that is not None."""
+        """`beginnings` has the initial value of each register that does not start as None."""
         self._beginnings = dict(beginnings or {})
         self.orders: list[Order] = []
         self.sights: list[tuple[str, Operation]] = []
@@ -85,27 +80,26 @@ class OperatorLog:
         """Every plan that a newest ring has shown."""
 
     def invoked(self, register: str, value: Value, now_us: int, *, by: str = "", moves: bool = True) -> int:
-        """An operator asks that `register` (a property's name, or `PLANS`) become `value`, which nobody has asked for
-        before; `by`: who, at which node. Returns the order's number, for `answered`."""
+        """Record a request to set `register` (a setting's name, or `PLANS`) to a unique `value`. `by` names the
+        operator and the node. Returns the order's number, for `answered`."""
         assert value is not None and value != self._beginnings.get(register), "a value that nobody asked for before"
         assert len(self.orders) < ORDERS_MAX, "a run has so many orders at most"
         self.orders.append(Order(register, value, now_us, moves=moves, by=by))
         return len(self.orders) - 1
 
     def answered(self, number: int, reply: Admin | Failure, now_us: int) -> None:
-        """The answer to order `number`. One that never comes leaves it unknown."""
+        """Record the reply to order `number`. Without a reply, its outcome stays unknown."""
         order = self.orders[number]
         assert order.answered_us is None, "an order is answered once"
         order.answered_us, order.outcome = now_us, outcome_of(reply)
 
     def repeated(self, number: int) -> None:
-        """The same as in order `number` was asked for once more. The two are one order from now on, and what either is
-        told says little of it: the other may have done it, or still do it."""
+        """Record a retry of order `number`. Both attempts count as one order, and a refusal of either proves nothing,
+        because the other may take effect."""
         self._repeated[number] = True
 
     def newest(self, plan: str | None, properties: Mapping[str, Value], now_us: int) -> None:
-        """Somebody goes by a ring that is newer than all before, for the first time: it has `plan` under way, and these
-        properties (register → value)."""
+        """Record the first adoption of a new ring, with its current `plan` and the value of each setting."""
         since_us, self._newest_us = self._newest_us, now_us
         by = "the newest ring"
         if self._plan is not None and plan is None:
@@ -118,7 +112,7 @@ class OperatorLog:
             self._read(register, value, since_us, now_us, by)
 
     def found(self, register: str, value: Value, now_us: int, *, by: str) -> None:
-        """When all was quiet, `by` went by `value`."""
+        """Record that member `by` had `value` when the cluster was idle."""
         self._read(register, value, now_us, now_us, by)
 
     def _read(self, register: str, value: Value, since_us: int, now_us: int, by: str) -> None:
@@ -131,7 +125,7 @@ class OperatorLog:
         self.sights.append((register, operation))
 
     def operations(self, register: str, quiet_us: int) -> list[Operation]:
-        """The history of `register`. Whatever was decided, was so before `quiet_us`."""
+        """Return the history of `register`. All decisions happened before `quiet_us`."""
         found = [
             self._operation(replace(order, outcome=UNKNOWN) if number in self._repeated else order, quiet_us)
             for number, order in enumerate(self.orders)
@@ -140,7 +134,7 @@ class OperatorLog:
         return found + [sight for name, sight in self.sights if name == register]
 
     def registers(self) -> list[str]:
-        """The names of all, in the order in which they were first heard of."""
+        """Return the names of all registers, in the order of their first use."""
         names = [order.register for order in self.orders] + [name for name, _ in self.sights]
         return list(dict.fromkeys(names))
 
@@ -154,7 +148,7 @@ class OperatorLog:
 
 
 class MetadataFindings(msgspec.Struct):
-    """What `check_metadata` found. `counts`: verdict → registers; `operations`: of all of them."""
+    """The result of `check_metadata`: the number of registers with each verdict, and the total of their operations."""
 
     violations: list[Violation] = []
     counts: dict[str, int] = msgspec.field(
@@ -164,8 +158,8 @@ class MetadataFindings(msgspec.Struct):
 
 
 def check_metadata(log: OperatorLog, quiet_us: int, states_max: int = STATES_MAX) -> MetadataFindings:
-    """Check M over all registers of `log`. `quiet_us`: from then on all members were up and nothing was under way;
-    `states_max`: the bound of the search, beyond which a register counts as unknown."""
+    """Check all registers of `log`. From `quiet_us` on, all members were up and idle. A register whose search exceeds
+    `states_max` counts as unknown."""
     findings = MetadataFindings()
     for register in log.registers():
         operations = log.operations(register, quiet_us)
@@ -178,7 +172,8 @@ def check_metadata(log: OperatorLog, quiet_us: int, states_max: int = STATES_MAX
 
 
 def outcome_of(reply: Admin | Failure) -> Outcome:
-    """What an answer says of an order: a failure means that it was not done, unless it says that nobody knows."""
+    """Return an order's outcome. A failure means that it had no effect, unless the failure says that this is
+    unknown."""
     if isinstance(reply, Admin):
         return OK
     return UNKNOWN if reply.kind == "unknown" else FAILED

@@ -1,25 +1,21 @@
-"""Is a register with compare-and-set linearizable? By search (Wing and Gong, JPDC 1993; memo: Lowe, CCPE 2017).
+"""Checks a register with compare-and-set for linearizability (Wing and Gong, JPDC 1993; memo: Lowe, CCPE 2017).
 
-Depth first: choose an operation that may come next, since no other that is left has completed before it was invoked,
-try it on the register, and go on with the rest; go back where nothing fits. The problem is NP-complete (Gibbons and
-Korach, 1997), so three things keep it small, and a bound keeps it honest:
+The search is depth-first: it applies an operation that may come next, continues with the rest, and backtracks if
+nothing fits. The problem is NP-complete (Gibbons and Korach, 1997), so three rules prune it:
 
-- *Memo.* What can still be done depends on which operations are done and on what the register holds, not on their
-  order. A pair (bitmask, value) that was seen is not entered again.
-- *What changes nothing comes first.* A read that fits what the register holds, or a compare-and-set that rightly
-  failed, is done at once and without an alternative: taking it out of a later place in some order and doing it now
-  breaks nothing, because nobody notices it. (A write of what is there already is not so: later it would change
-  something.)
-- *What nobody has seen may be left out.* An operation of unknown outcome is tried only where it leaves a value that
-  some answer may depend on (see `_Noticed`), and skipped in the end: only what is ok must be done.
+- *Memoization.* A state is the set of finished operations and the register's value. No state is visited twice.
+- *Operations without effect come first.* A matching read, or a correctly failed compare-and-set, is applied
+  immediately, because no other operation can notice it. (A write of the current value is different: it could change the
+  value later.)
+- *Unobserved operations are optional.* An operation with an unknown outcome is tried only if some result may depend on
+  its value (see `_Noticed`).
 
-The bound is a number of visited states. Where it is reached the verdict is "unknown": counted, and never a pass.
+The number of visited states is bounded. At the bound, the verdict is "unknown", which never counts as a pass.
 
-For a bad history the explanation is where the longest order came to its end: what the register held there, and every
-operation that might have come next and did not fit.
+A violation is explained by the end of the longest valid order: the register's value there, and the operations that did
+not fit.
 
-Rejected: a recursion, which long histories would overflow; dropping entries of the memo to bound its memory, since the
-bound of states bounds it too.
+Rejected: recursion, which overflows on long histories, and evicting memo entries, which the bound makes needless.
 """
 
 from __future__ import annotations
@@ -49,22 +45,22 @@ from quorate_testing.sim.registers.history import (
 STATES_MAX: Final = 100_000
 OFFENDERS_SHOWN_MAX: Final = 6
 INCREMENTS_MAX: Final = 8
-"""Of unknown outcome: with more of them, all values count as noticed."""
+"""With more increments of unknown outcome than this, every value counts as observed."""
 
 
 def search(operations: Sequence[Operation], states_max: int = STATES_MAX) -> Judgement:
-    """Whether reads, writes, compare-and-sets and increments are linearizable; undecided after `states_max` states.
-    Raises `ValueError` as `history.checked` does."""
+    """Check reads, writes, compare-and-sets and increments for linearizability, in at most `states_max` states. Raises
+    `ValueError` as `history.checked` does."""
     said = checked(operations)
     noticed = _Noticed(said)
-    # An increment may do so from one value, and not from others: that shows on the way.
+    # An increment may lead to an observed value from only some values. The search finds out which.
     kept = [one for one in said if one.outcome != UNKNOWN or one.kind == ADD or noticed.may_be(one.value)]
     return _Search(kept, noticed, states_max).run()
 
 
 class _Noticed:
-    """The values that some answer may depend on: that were read or expected, or that become one of these by increments
-    of unknown outcome."""
+    """The values that a result may depend on: those that were read or expected, and those that increments of unknown
+    outcome can turn into one of them."""
 
     def __init__(self, operations: Sequence[Operation]) -> None:
         expected = {one.expected: True for one in operations if one.kind == CAS}
@@ -95,7 +91,7 @@ class _Search:
         self._seen: set[tuple[int, Value]] = set()
         self._longest = -1
         self._stuck: tuple[int, Value] = (0, None)
-        """Where the longest order so far came to its end."""
+        """The state at the end of the longest valid order so far."""
 
     def run(self) -> Judgement:
         done, value = self._settled(0, None)
@@ -117,7 +113,8 @@ class _Search:
         return Judgement(LINEARIZABLE, states=len(self._seen))
 
     def _candidates(self, done: int) -> list[int]:
-        """The operations that may come next: none that is left has completed before they were invoked."""
+        """Return the operations that may come next, because no remaining operation completed before they were
+        invoked."""
         found: list[int] = []
         least_us: int | None = None
         first = (~done & (done + 1)).bit_length() - 1
@@ -127,7 +124,7 @@ class _Search:
                 break
             if not done >> index & 1 and not self._too_late(operation, done):
                 found.append(index)
-                # One of unknown outcome may never happen: nothing has to wait for it.
+                # An operation with an unknown outcome may never happen, so nothing waits for it.
                 if operation.outcome == OK and (least_us is None or operation.ends_us < least_us):
                     least_us = operation.ends_us
         if least_us is None:
@@ -135,17 +132,18 @@ class _Search:
         return [index for index in found if self._operations[index].invoked_us <= least_us]
 
     def _too_late(self, operation: Operation, done: int) -> bool:
-        """Is it one of unknown outcome that cannot have happened any more, after something that is `done`?"""
+        """True if an operation with an unknown outcome had to take effect before one that is already `done`."""
         if operation.outcome == OK or not done:
             return False
         return operation.ends_us < self._operations[done.bit_length() - 1].invoked_us
 
     def _settled(self, done: int, value: Value) -> tuple[int, Value]:
-        """`done` with everything that may come next, fits `value` and leaves it as it is."""
+        """Return `done` plus all operations that may come next, fit `value`, and do not change it."""
         while True:
             before = done
             candidates = [(index, self._operations[index]) for index in self._candidates(done)]
-            # What is unknown and has an end may have to come first; if it never happens, this one is tried later.
+            # An unknown operation with a time bound may have to come first. If it never happens, this one is tried
+            # later.
             least_us = min((one.ends_us for _, one in candidates if one.outcome == UNKNOWN), default=NEVER_US)
             for index, operation in candidates:
                 quiet = operation.kind != WRITE and not isinstance(operation.expected, Expected)
@@ -156,7 +154,7 @@ class _Search:
                 return done, value
 
     def _next(self, done: int, value: Value) -> Iterator[tuple[int, Value]]:
-        """What the operations that may come next lead to."""
+        """Yield the states that the possible next operations lead to."""
         for index in self._candidates(done):
             operation = self._operations[index]
             if _fits(operation, value):
@@ -182,7 +180,7 @@ class _Search:
 
 
 def _fits(operation: Operation, value: Value) -> bool:
-    """May `operation` happen while the register holds `value`, with the answer that it got?"""
+    """True if `operation` can have its recorded result while the register holds `value`."""
     if operation.kind == READ:
         return operation.value == value
     if operation.kind == CAS:
@@ -194,7 +192,7 @@ def _fits(operation: Operation, value: Value) -> bool:
 
 
 def _after(operation: Operation, value: Value) -> Value:
-    """What the register holds after `operation`, which fits `value`."""
+    """Return the register's value after `operation`, which must fit `value`."""
     if operation.kind == ADD:
         assert isinstance(operation.value, int) and (value is None or isinstance(value, int)), "numbers are added"
         return operation.value + (value or 0) or None

@@ -1,4 +1,4 @@
-"""Is a register with unique writes linearizable? By zones, in O(n log n) (Gibbons and Korach, SIAM J. Comput. 1997).
+"""Checks a register with unique writes for linearizability in O(n log n) (Gibbons and Korach, SIAM J. Comput. 1997).
 
 If no value is written twice, a read tells which write it has seen, so the operations fall into *clusters*: a write and
 all reads of its value. In a linear order each cluster is one unbroken run, the write first. All that matters of a
@@ -81,15 +81,15 @@ class Zone(msgspec.Struct, frozen=True):
         return self.completed_us < self.invoked_us
 
     def text(self) -> str:
-        """Why the value must have been there, as one line for people."""
+        """Explain in one line why the register must have held this value."""
         if self.earliest is self.latest:
             return f"{self.value!r} is in {self.earliest.text()}"
         return f"{self.value!r} is in [{self.earliest.text()}] and in [{self.latest.text()}]"
 
 
 def judge_zones(operations: Sequence[Operation]) -> Judgement:
-    """Whether reads and writes of unique values are linearizable. Undecided if a value was written twice, or if there
-    is a compare-and-set. Raises `ValueError` as `checked` does."""
+    """Check reads and unique writes for linearizability. The verdict is undecided if a value was written twice, or if
+    there is a compare-and-set. Raises `ValueError` as `checked` does."""
     said = checked(operations)
     writes: dict[Value, Operation] = {None: BEGINNING}
     reads: dict[Value, list[Operation]] = {}
@@ -116,7 +116,7 @@ def judge_zones(operations: Sequence[Operation]) -> Judgement:
 
 
 def _counts(write: Operation, reads: dict[Value, list[Operation]]) -> bool:
-    """Did `write` surely happen?"""
+    """True if `write` certainly took effect."""
     return write.outcome != UNKNOWN or write.value in reads
 
 
@@ -130,7 +130,7 @@ def _zone(value: Value, write: Operation, reads: list[Operation]) -> Zone:
 
 
 def _judge(zones: list[Zone]) -> Judgement:
-    """Conditions 2 and 3."""
+    """Check conditions 2 and 3 of the module's docstring."""
     forward = sorted((zone for zone in zones if zone.forward), key=lambda zone: (zone.completed_us, zone.invoked_us))
     for before, after in pairwise(forward):
         # If no neighbours overlap, each zone ends before the next begins, so no others overlap either.

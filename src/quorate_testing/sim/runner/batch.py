@@ -1,8 +1,7 @@
-"""Many runs, on several cores, with their outcomes in the order of the seeds.
+"""Runs many seeds on several cores, and yields their outcomes in order.
 
-Each run is a process-wide affair (it owns its virtual time and nothing else), so runs share nothing and processes that
-take one seed after the other are enough (`workers.py`). A seed whose process dies or never ends is a failed seed, not
-the end of the batch.
+Runs share no state, so each worker process takes one seed after another (`workers.py`). If a process dies or hangs, its
+seed fails and the batch continues.
 """
 
 from __future__ import annotations
@@ -22,37 +21,37 @@ from quorate_testing.sim.runner.workers import WorkerLost, Workers
 __all__ = ["Difference", "Task", "replay_command", "run_batch", "run_task", "run_tasks", "run_twice"]
 
 HASH_SEEDS = (1, 4242)
-"""Of the two groups of processes that run each seed twice."""
+"""The PYTHONHASHSEED values of the two groups of processes that run each seed twice."""
 LINE_LENGTH_MAX = 300
-"""What is kept of a line where two runs are compared event by event."""
+"""Lines are truncated to this length when two runs are compared event by event."""
 
 Task = tuple[int, SimOptions]
 """A seed, and the options of its run."""
 
 
 class Difference(msgspec.Struct, frozen=True):
-    """One seed whose two runs were not the same."""
+    """A seed whose two runs differed."""
 
     seed: int
     first_hash: str
     second_hash: str
     where: str
-    """The first event that differs, as each of the two tells it."""
+    """The first event that differs, as each run describes it."""
 
 
 def run_task(task: Task) -> Outcome:
-    """`run`, as workers call it."""
+    """Run one task in a worker process."""
     return run(*task)
 
 
 def limit_s(options: SimOptions) -> float:
-    """What one run may take in true seconds: a hundred times what it takes, so that nothing but a run that goes round
-    in circles meets this."""
+    """Return the real time limit of one run: about a hundred times its usual duration, so only a hung run reaches
+    it."""
     return 120.0 + 10.0 * options.seconds
 
 
 def run_tasks(tasks: Iterable[Task], workers: Workers[Task, Outcome]) -> Iterator[Outcome]:
-    """The outcome of each, in order. Nothing else may use `workers` meanwhile."""
+    """Yield the outcome of each task, in order. Needs exclusive use of `workers`."""
     given: list[Task] = []
 
     def remembered() -> Iterator[Task]:
@@ -66,7 +65,7 @@ def run_tasks(tasks: Iterable[Task], workers: Workers[Task, Outcome]) -> Iterato
 
 
 def run_batch(seeds: Iterable[int], options: SimOptions, jobs: int, hash_seed: int | None = None) -> Iterator[Outcome]:
-    """The outcome of each seed, in order. `jobs` 1 runs them in this process, unless `hash_seed` asks for another."""
+    """Yield the outcome of each seed, in order. With one job and no `hash_seed`, they run in this process."""
     assert jobs >= 1
     if jobs == 1 and hash_seed is None:
         for seed in seeds:
@@ -77,14 +76,14 @@ def run_batch(seeds: Iterable[int], options: SimOptions, jobs: int, hash_seed: i
 
 
 def lost_run(seed: int, why: str) -> Outcome:
-    """What is known of a run that told nothing itself."""
+    """Return the outcome of a run whose process died or hung."""
     return Outcome(seed, "", 0, 0, "", {}, {}, [Violation("exception", f"{why}; run it alone to see more")])
 
 
 def run_twice(seeds: Iterable[int], options: SimOptions, jobs: int) -> Iterator[tuple[Outcome, Difference | None]]:
-    """Each seed in two processes whose string hashes differ: its outcome, and the difference if there is one.
+    """Run each seed in two processes with different string hashes. Yields its outcome, and any difference.
 
-    Not only the traces must be equal but all that was counted and judged, too.
+    The counters and violations must match, as well as the traces.
     """
     wanted = list(seeds)
     each = max(1, jobs // 2)
@@ -106,7 +105,7 @@ def _difference(first: Outcome, second: Outcome, options: SimOptions) -> Differe
 
 
 Events = list[tuple[str, str]]
-"""The hash of all up to an event, and its line."""
+"""For each event, the trace hash up to that event and its transcript line."""
 
 
 def _events_elsewhere(seed: int, options: SimOptions, hash_seed: int) -> Events:
@@ -117,7 +116,7 @@ def _events_elsewhere(seed: int, options: SimOptions, hash_seed: int) -> Events:
 
 
 def events_of(task: Task) -> Events:
-    """Every event of a run. Only for two runs that are known to differ: as costly as a transcript."""
+    """Return every event of a run. This is as slow as a transcript, so it is used only for runs that differ."""
     events: Events = []
 
     def tell(line: str) -> None:

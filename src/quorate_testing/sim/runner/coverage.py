@@ -1,9 +1,8 @@
-"""Which states runs have reached: a proof that passed without the cluster ever being in trouble proves nothing.
+"""Measures which states the runs have reached. A passing run proves little if its cluster was never in trouble.
 
-Nodes and the simulator count what happens to them (`Outcome.reached`, `.faults`). A *state* is something that a store
-of this kind must survive, named as a person would, with the counters that tell of it. A long batch that never reached
-one of them is told so in red: then the workload, the faults or the counter are wrong, and so is the trust in the
-result. A single run that did next to nothing is *idle*, which is told with its seed and the reason.
+Nodes and the simulator count events (`Outcome.reached`, `.faults`). A *state* is a situation that the store must
+survive, identified by one or more counters. If a long batch never reaches a state, the summary warns of it: the
+workload, the faults or the counter are then wrong. A run that did almost nothing is reported as *idle*.
 """
 
 from __future__ import annotations
@@ -14,9 +13,9 @@ from quorate_testing.sim.base.fault_kinds import ALL_KINDS, KINDS
 from quorate_testing.sim.base.options import Outcome, SimOptions
 
 LONG_BATCH_RUNS = 100
-"""In so many runs with every kind of fault each expected state occurs."""
+"""A batch of this many runs with every kind of fault should reach each expected state."""
 OPERATIONS_MIN = 50
-"""A run that acknowledged less was no load."""
+"""A run with fewer acknowledged operations counts as idle."""
 
 EXPECTED: dict[str, tuple[str, ...]] = {
     "a hint is kept": ("hints_kept",),
@@ -73,10 +72,10 @@ EXPECTED: dict[str, tuple[str, ...]] = {
     "a region is cut off": ("region cut",),
     "a region loses its power": ("region down",),
 }
-"""State → the counters of which one, above zero, shows that a run was there."""
+"""For each state, the counters that show it. One of them must be above zero."""
 
 PLAIN = frozenset({"forwards", "exchanges", "exchange_bytes", "partitions_compared", "probes"})
-"""What every healthy cluster counts by itself."""
+"""Counters that rise in every healthy cluster."""
 _OF_TABLES = (
     "PutItem",
     "UpdateItem",
@@ -92,7 +91,7 @@ ACKNOWLEDGED = tuple(f"{name} ok" for name in ("get", "put", "list", *_OF_REDIS,
 
 
 def states_of(outcome: Outcome) -> dict[str, int]:
-    """State → how often this run was in it; only those above zero."""
+    """Return how often this run reached each state. Omits states that it never reached."""
     return {state: times for state in EXPECTED if (times := _times(EXPECTED[state], outcome.reached, outcome.faults))}
 
 
@@ -101,12 +100,13 @@ def _times(names: Iterable[str], *counts: Mapping[str, int]) -> int:
 
 
 def injected(faults: Mapping[str, int]) -> int:
-    """How many faults have happened: without those that were withheld, and what only tells of one."""
+    """Return the number of injected faults, without withheld faults and follow-up notes."""
     return _times(ALL_KINDS, faults)
 
 
 def unreached(states: Iterable[str], runs: int, options: SimOptions) -> list[str]:
-    """The expected states that a long batch with every kind of fault never came to; none if it was not such a one."""
+    """Return the expected states that were never reached. Empty unless the batch was long and had every kind of
+    fault."""
     if options.workload != "storage" or runs < LONG_BATCH_RUNS or set(options.faults) != set(KINDS):
         return []
     reached = set(states)
@@ -114,7 +114,7 @@ def unreached(states: Iterable[str], runs: int, options: SimOptions) -> list[str
 
 
 def idle_reason(outcome: Outcome, options: SimOptions) -> str:
-    """Why this run shows nothing; "" if it does."""
+    """Return why this run counts as idle, or "" if it does not."""
     acknowledged = _times(ACKNOWLEDGED, outcome.operations)
     if acknowledged < OPERATIONS_MIN:
         return f"only {acknowledged} operations were acknowledged"

@@ -1,4 +1,4 @@
-"""What hunts for planted bugs have found, as a document that passes between programs."""
+"""The JSON report of a search for planted bugs."""
 
 from __future__ import annotations
 
@@ -12,25 +12,25 @@ from quorate_testing.sim.runner.mutant_search import Hunt, median_seeds
 
 
 class MutantFound(msgspec.Struct, frozen=True):
-    """One planted bug, hunted several times, each from another first seed."""
+    """The results for one planted bug, from several searches with different first seeds."""
 
     name: str
     bug: str
     checks: tuple[str, ...]
     why_these: str
-    """Why it was not hunted with the plain swarm; empty if it was."""
+    """Why the default options did not suffice. Empty if they did."""
     options: SimOptions
     unseen_because: str
-    """Why it was not hunted: no seed could show it; empty if it was."""
+    """Why no seed can find the bug, so it was not searched for. Empty otherwise."""
     caught_in: list[int | None]
-    """Seeds needed, hunt by hunt; None: not caught."""
+    """The number of seeds that each search needed. None if a search did not find the bug."""
     median: float | None
     seen_by: list[str]
-    """The checks that saw it first."""
+    """The checks that found the bug first."""
 
 
 class MutantFacts(msgspec.Struct, frozen=True):
-    """All of them. `seeds_max`: how many seeds one hunt tried at most."""
+    """The results for all planted bugs. `seeds_max` is the maximum number of seeds in one search."""
 
     ranges: int
     seeds_max: int
@@ -38,7 +38,7 @@ class MutantFacts(msgspec.Struct, frozen=True):
 
 
 def found(mutant: Mutant, hunts: Sequence[Hunt]) -> MutantFound:
-    """What the hunts for one mutant have given; none if it was not hunted."""
+    """Summarize the searches for one mutant. `hunts` is empty if there were none."""
     return MutantFound(
         name=mutant.name,
         bug=mutant.bug,

@@ -1,8 +1,7 @@
-"""Hunting a mutant: how many seeds does it take until a check sees it?
+"""Counts the seeds that the checks need to find a mutant.
 
-One number says little, as luck is in it; so a hunt may be begun at several seeds, far apart, and the median counts.
-A violation counts only if its check is one that the mutant names: a bug that shows as something else is one that the
-checks do not understand.
+One count depends on luck, so the search can start from several distant seeds and report the median. Only the checks
+that the mutant names count. A bug that fails other checks is not understood.
 """
 
 from __future__ import annotations
@@ -21,24 +20,24 @@ from quorate_testing.sim.mutants.registry import Mutant
 from quorate_testing.sim.runner.batch import run_batch
 
 SEEDS_MAX: Final = 200
-"""A mutant that hides in so many seeds counts as not found."""
+"""A mutant that survives this many seeds counts as not found."""
 RANGES_APART: Final = 100_000
-"""From the first seed of one hunt to that of the next."""
+"""The distance between the first seeds of two searches."""
 
 
 class Hunt(msgspec.Struct, frozen=True):
-    """What came of one hunt."""
+    """The result of one search for a mutant."""
 
     name: str
     caught_at: int | None
     """The number of seeds that were needed, from 1; None: it was not caught."""
     check: str
     message: str
-    """Of the first violation that counts; empty if it was not caught."""
+    """The message of the first violation that counts. Empty if the mutant was not found."""
     seed: int
-    """That shows it; the last one tried if none did."""
+    """The seed that found the mutant, or else the last seed tried."""
     options: SimOptions
-    """To run `seed` with again; the mutant is among them."""
+    """The options that replay `seed`, including the mutant."""
 
 
 def hunt(
@@ -48,9 +47,9 @@ def hunt(
     on_progress: Callable[[int], None] = lambda tried: None,
     options: SimOptions | None = None,
 ) -> Hunt:
-    """Run `seeds` (at least one) in order until a check sees `mutant`; `on_progress(seeds tried)` after each.
+    """Run `seeds` (at least one) in order until a check finds `mutant`. Calls `on_progress(seeds tried)` after each.
 
-    `options` None: the mutant's own. Never raises for what the planted bug does.
+    `options` defaults to the mutant's own. An exception from the planted bug becomes a violation.
     """
     assert seeds
     chosen = replace(options or mutant.options, mutant=mutant.name)
@@ -76,13 +75,13 @@ def hunt_ranges(
     first_seed: int = 1,
     on_progress: Callable[[int], None] = lambda tried: None,
 ) -> list[Hunt]:
-    """`ranges` hunts (at least one), each over seeds of its own."""
+    """Run `ranges` searches (at least one), each with its own range of seeds."""
     starts = [first_seed + place * RANGES_APART for place in range(ranges)]
     return [hunt(mutant, range(start, start + seeds_max), jobs, on_progress) for start in starts]
 
 
 def median_seeds(hunts: Sequence[Hunt]) -> float | None:
-    """The median of the seeds that were needed, where not found counts as more than any; None if that is its rank."""
+    """Return the median number of seeds needed. Failed searches rank highest, and None means that the median is one."""
     needed = [float("inf") if one.caught_at is None else float(one.caught_at) for one in hunts]
     median = statistics.median(needed)
     return None if median == float("inf") else median

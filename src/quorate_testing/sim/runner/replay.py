@@ -1,6 +1,6 @@
-"""A run as a command line: what a person types to see exactly this run again.
+"""Formats the command line that replays a run.
 
-Fault names (`f12`, `m3`) are written as ranges, since a run that was made smaller leaves most of a hundred out.
+Fault names (`f12`, `m3`) are written as ranges, because a shrunk run skips most of its hundred faults.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from quorate_testing.sim.base.fault_kinds import SETS
 from quorate_testing.sim.base.options import SimOptions
 
 SKIPPED_MAX = 100_000
-"""More names of faults than any run has; what a range may expand to."""
+"""Maximum number of fault names that ranges may expand to. No run has this many."""
 _RANGE = re.compile(r"([a-z]+)(\d{1,6})(?:-([a-z]*)(\d{1,6}))?")
 _DIRECT = (
     "workload",
@@ -34,7 +34,7 @@ _DIRECT = (
 
 
 def replay_command(seed: int, options: SimOptions) -> str:
-    """The command line that runs exactly this again, with a transcript."""
+    """Return the command line that replays this run with a transcript."""
     defaults = SimOptions()
     words = [f"quorate sim --seed {seed} --trace"]
     for name in _DIRECT:

@@ -1,18 +1,19 @@
-"""The smallest run that still fails: fewer faults, less time, fewer clients, keys and nodes.
+"""Shrinks a failing run: fewer faults, less time, and fewer clients, keys and nodes.
 
-A failing seed of a virtual minute has a hundred faults and ten thousand frames; a person can read a run of two faults.
-So options that contain less are tried, and kept if the same check still fails. There are two sorts of attempts:
-- To end the run earlier or to leave single faults out changes nothing of what comes before, so it mostly works: time
-  by bisection, faults by delta debugging (leave out halves, then quarters … then single ones).
-- Fewer kinds, clients, keys or nodes make another run, which fails by luck only; a few sizes are tried for each.
+A virtual minute has about a hundred faults and ten thousand frames, which is too much to read. The shrinker tries
+smaller options, and keeps them if the same check still fails. There are two kinds of attempts:
+
+- Ending earlier or skipping faults leaves the start of the run unchanged, so it usually works. Time is reduced by
+  bisection, and faults by delta debugging.
+- Fewer kinds of faults, clients, keys or nodes give a different run, which fails only by chance. A few sizes are tried
+  for each.
 
 Invariants:
-- Whatever is returned was run, and fails the same check as the run that was given.
-- The result depends on the seed and the options alone: candidates have an order, and the first that fails is taken,
-  however many run at once.
-- At most `runs_max` candidates are looked at.
+- The result was run, and fails the same check as the original.
+- The result depends only on the seed and the options: the first failing candidate wins, however many run in parallel.
+- At most `runs_max` candidates are evaluated.
 
-Rejected: a model of which faults depend on each other. A run costs a second; guessing costs more.
+Rejected: modelling which faults depend on each other. Trying a run takes only a second.
 """
 
 from __future__ import annotations
@@ -25,17 +26,17 @@ from quorate_testing.sim.base.options import Outcome, SimOptions
 
 RUNS_MAX = 400
 ROUNDS_MAX = 4
-"""How often everything is tried anew after something became smaller."""
+"""Maximum number of passes over all shrinking steps."""
 SECONDS_MIN = 1.0
 PRECISION_SHARE = 0.05
-"""The length is found to within this share of it, or half a second."""
+"""The run's length is bisected to this relative precision, or to half a second."""
 
 DRAWN = ("clients", "nodes")
 """Options that are 0 where the seed chooses."""
 DRAWN_MAX = 8
 
 Evaluate = Callable[[Iterable[SimOptions]], Iterator[Outcome]]
-"""Runs candidates, in order; may run some ahead, which are given up when the iterator is closed."""
+"""Runs candidates in order. It may run ahead, and abandons those runs when the iterator is closed."""
 
 
 class Shrunk(msgspec.Struct, frozen=True):
@@ -44,9 +45,9 @@ class Shrunk(msgspec.Struct, frozen=True):
     options: SimOptions
     outcome: Outcome
     runs: int
-    """How many candidates were looked at."""
+    """Number of candidates that were evaluated."""
     complete: bool
-    """Nothing more that is tried makes it smaller; False: `runs_max` was reached before."""
+    """True if no further step shrinks the run. False if `runs_max` was reached first."""
 
 
 class _Exhausted(Exception):
@@ -54,10 +55,10 @@ class _Exhausted(Exception):
 
 
 class Shrinker:
-    """Makes one failing run smaller. `options`, `outcome` and `runs` are the present state, for whoever watches."""
+    """Shrinks one failing run. `options`, `outcome` and `runs` show the current progress."""
 
     def __init__(self, outcome: Outcome, options: SimOptions, evaluate: Evaluate, runs_max: int = RUNS_MAX) -> None:
-        """`outcome` is what `options` gave, a failure; the check that failed first is the one to be kept."""
+        """`outcome` is the failure that `options` produced. Its first failed check must keep failing."""
         assert outcome.violations, "only a failing run can be made smaller"
         self.check = outcome.violations[0].check
         self.outcome = outcome
@@ -66,10 +67,10 @@ class Shrinker:
         self._evaluate = evaluate
         self._runs_max = runs_max
         self.on_run: Callable[[], None] = lambda: None
-        """Called after each candidate that was looked at."""
+        """Called after each candidate is evaluated."""
 
     def shrink(self) -> Shrunk:
-        """Try everything until nothing helps any more."""
+        """Repeat all steps until none shrinks the run."""
         complete = False
         try:
             for _ in range(ROUNDS_MAX):
@@ -86,7 +87,7 @@ class Shrinker:
         return Shrunk(self.options, self.outcome, self.runs, complete)
 
     def _first_failing(self, candidates: Sequence[SimOptions]) -> int:
-        """Take the first candidate that fails the same check; its index, or -1."""
+        """Adopt the first candidate that fails the same check. Returns its index, or -1."""
         outcomes = self._evaluate(candidates)
         try:
             for index, outcome in enumerate(outcomes):
@@ -108,10 +109,10 @@ class Shrinker:
     def _changed(self, **changes: object) -> SimOptions:
         return msgspec.structs.replace(self.options, **changes)
 
-    # What leaves the beginning of the run as it is.
+    # Steps that leave the start of the run unchanged.
 
     def _shorten(self) -> None:
-        """Find where it begins to fail: three lengths at a time, the shortest first."""
+        """Find the shortest failing length. Tries three lengths at a time, the shortest first."""
         low, high = 0.0, self.options.seconds
         while high - low > max(0.5, PRECISION_SHARE * high):
             lengths = [round(low + (high - low) * part / 4, 1) for part in (1, 2, 3)]
@@ -132,7 +133,7 @@ class Shrinker:
             left = list(self.outcome.occurred)
             parts = min(parts, len(left))
             chunks = [left[len(left) * i // parts : len(left) * (i + 1) // parts] for i in range(parts)]
-            # The last faults first: what follows the damage is most of a run.
+            # Skip the last faults first, because most of a run comes after the damage.
             candidates = [self._skipping(chunk) for chunk in reversed(chunks)]
             if self._first_failing(candidates) < 0:
                 if parts == len(left):
@@ -145,10 +146,10 @@ class Shrinker:
         known = dict.fromkeys((*self.options.skipped, *names))
         return self._changed(skipped=tuple(known))
 
-    # What makes another run.
+    # Steps that produce a different run.
 
     def _fewer_kinds(self) -> None:
-        """Only the kinds that happened; then without one of them after the other."""
+        """Keep only the kinds of faults that occurred, and then try dropping each of them."""
         happened = tuple(kind for kind in self.options.faults if self.outcome.faults.get(kind, 0))
         if happened != self.options.faults:
             self._first_failing([self._changed(faults=happened)])

@@ -1,9 +1,8 @@
-"""A batch of runs as one document: what was simulated, what was reached, what failed, and how to see it again.
+"""The summary of a batch: its options, the states reached, and the failures with their replay commands.
 
-`quorate sim --report FILE` writes it as JSON; whoever judges the store reads it from there and needs nothing else. It
-grows with every outcome, so an interrupted batch has the summary of what it has run.
+`quorate sim --report FILE` writes it as JSON. It is updated after every run, so an interrupted batch has one too.
 
-Lists of seeds are bounded: a batch in which everything fails must not make a document without end. Counts are whole.
+Lists of seeds are bounded, in case every run fails. Counts are always complete.
 """
 
 from __future__ import annotations
@@ -21,19 +20,19 @@ from quorate_testing.sim.runner.replay import replay_command
 
 SEEDS_LISTED_MAX = 1_000
 VIOLATIONS_LISTED_MAX = 10
-"""Of one failed seed."""
+"""Maximum number of violations listed for one seed."""
 MS_PER_HOUR = 3_600_000
 
 
 class Count(msgspec.Struct):
-    """How often something was counted, and in how many runs at least once."""
+    """The total count of an event, and the number of runs in which it occurred."""
 
     times: int = 0
     runs: int = 0
 
 
 class FailedRun(msgspec.Struct, frozen=True):
-    """A seed that a check has failed; `violations` are the first of them."""
+    """A seed that failed a check, with its first `violations`."""
 
     seed: int
     violations: list[Violation]
@@ -41,14 +40,14 @@ class FailedRun(msgspec.Struct, frozen=True):
 
 
 class IdleRun(msgspec.Struct, frozen=True):
-    """A seed whose run showed nothing."""
+    """A seed whose run did too little to prove anything."""
 
     seed: int
     reason: str
 
 
 class Versions(msgspec.Struct, frozen=True):
-    """What ran: equal seeds give equal traces only for equal code."""
+    """The software versions of the batch. Equal seeds give equal traces only with equal code."""
 
     quorate: str
     python: str
@@ -56,20 +55,21 @@ class Versions(msgspec.Struct, frozen=True):
 
 
 class Summary(msgspec.Struct, kw_only=True):
-    """Sums over a batch. `seeds` is its range: the first seed, and how many were wanted; `runs` have ended."""
+    """The totals of a batch. `seeds` has the first seed and the requested number of runs. `runs` counts finished
+    runs."""
 
     first_seed: int
     seeds: int
     options: SimOptions
     versions: Versions
     twice: bool = False
-    """Did each seed run twice, in processes of different string hashes?"""
+    """True if each seed ran twice, in processes with different string hashes."""
     interrupted: bool = False
     elapsed_s: float = 0.0
     runs: int = 0
     passed: int = 0
     cluster_hours: float = 0.0
-    """Virtual time of whole clusters."""
+    """Total virtual time of all runs."""
     events: int = 0
     faults_injected: int = 0
     operations_total: int = 0
@@ -82,10 +82,10 @@ class Summary(msgspec.Struct, kw_only=True):
     unreached: list[str] = []
     """Expected states that no run was in, if the batch was long and had every kind of fault."""
     nodes: dict[int, int] = {}
-    """Founding members → runs."""
+    """Number of runs for each number of founding members."""
     durability: dict[str, int] = {}
     violations: dict[str, int] = {}
-    """Check → violations."""
+    """Number of violations of each check."""
     failed_runs: int = 0
     failed: list[FailedRun] = []
     idle_runs: int = 0
@@ -94,7 +94,7 @@ class Summary(msgspec.Struct, kw_only=True):
     different: list[Difference] = []
 
     def add(self, outcome: Outcome, difference: Difference | None = None) -> None:
-        """One more run has ended; `difference`: what its second run did otherwise."""
+        """Add a finished run. `difference` describes how its second run differed, if it did."""
         self.runs += 1
         self.cluster_hours += outcome.virtual_ms / MS_PER_HOUR
         self.events += outcome.events
@@ -131,7 +131,7 @@ class Summary(msgspec.Struct, kw_only=True):
 
     @property
     def ok(self) -> bool:
-        """Has every run that has ended passed? (That some state was not reached makes nothing wrong.)"""
+        """True if every finished run has passed. Unreached states are not failures."""
         return self.passed == self.runs
 
 
@@ -144,5 +144,5 @@ def add_counts(sums: dict[str, Count], counts: Mapping[str, int]) -> None:
 
 
 def versions(quorate: str) -> Versions:
-    """`quorate`: the version of this package."""
+    """Return the software versions. `quorate` is the version of this package."""
     return Versions(quorate, platform.python_version(), f"{platform.system()} {platform.machine()}")

@@ -1,10 +1,9 @@
-"""The story of one run for a person: what each line is, only what concerns the question, and where a check failed.
+"""Prints a readable, filtered transcript of one run.
 
-A run of a minute has ten thousand events. One looks at it with a question: what became of this key, which faults were
-there, what were clients told? So lines can be restricted to a key and to subjects, and what a check has found stands
-between the two events between which it was found.
+A virtual minute has about ten thousand events, so the transcript can be limited to one key and to some subjects. Each
+violation is printed between the two events where it was found.
 
-Nothing here changes a run: its trace hash is the same with and without.
+A transcript does not change the run or its trace hash.
 """
 
 from __future__ import annotations
@@ -43,12 +42,12 @@ _SUBJECT_OF = {
 DISK = "disk"
 SUBJECTS = ("faults", "clients", "frames", "connections", DISK)
 ASKED_MAX = 100_000
-"""Requests between nodes whose replies are awaited, as far as they concern the key."""
+"""Maximum number of tracked peer requests about the key that await a reply."""
 
 MARK = "!!!"
-"""What a check has found, where it was found."""
+"""Marks the point where a check found a violation."""
 FOUND = "violation found by"
-"""The beginning of the lines that tell all of them at the end."""
+"""The prefix of the lines that list all violations at the end."""
 
 LEGEND = """\
 Times are virtual milliseconds. c1, c2 … are clients, n1, n2 … nodes, f1, m1 … the names of faults (--skip f1,m1).
@@ -61,7 +60,7 @@ Times are virtual milliseconds. c1, c2 … are clients, n1, n2 … nodes, f1, m1
 
 
 class Transcript:
-    """Watches one simulation and hands on the lines that are wanted."""
+    """Watches one simulation, and writes the lines that pass the filters."""
 
     def __init__(
         self,
@@ -70,8 +69,8 @@ class Transcript:
         about: str = "",
         only: Collection[str] = (),
     ) -> None:
-        """`about`: a key as `bucket:key`, or `key` for all buckets. `only`: of `SUBJECTS`; empty: those that fit.
-        Raises `CallerError` for a key that no client uses."""
+        """`about` is a key as `bucket:key`, or `key` for all buckets. `only` selects from `SUBJECTS`, and defaults to
+        the relevant ones. Raises `CallerError` for a key that no client uses."""
         self._simulation = simulation
         self._write = write
         self._names = keys_about(simulation, about)
@@ -80,17 +79,17 @@ class Transcript:
         fitting = ("faults", "clients", "frames", DISK) if about else SUBJECTS[:-1]
         self._subjects = {*(only or fitting)}
         self._asking: dict[int, None] = {}
-        """Clients whose request, which is under way, concerns the key."""
+        """Clients whose current request concerns the key."""
         self._asked: dict[tuple[int, int], None] = {}
-        """(whom a reply goes to, its id)."""
+        """(sender, id) of the peer requests about the key that await a reply."""
         self.found: list[tuple[int, str]] = []
-        """(when: microseconds, what) of the violations, in the order in which they were found."""
+        """(time in microseconds, text) of each violation, in the order of discovery."""
         simulation.trace.watch = self.event
         if DISK in self._subjects:
             simulation.observer.on_write = self._on_write
 
     def event(self, time_us: int, actor: int, kind: int, content: bytes, line: Callable[[], str]) -> None:
-        """As `Trace.event`."""
+        """Handle one event. The arguments are those of `Trace.event`."""
         self.look(time_us)
         if _SUBJECT_OF[kind] not in self._subjects:
             return
@@ -104,7 +103,7 @@ class Transcript:
             self._tell(time_us, line())
 
     def look(self, time_us: int) -> None:
-        """Tell what checks have found since the last time."""
+        """Print the violations found since the last call."""
         found = self._simulation.found()
         if len(found) == len(self.found):
             return
@@ -112,7 +111,7 @@ class Transcript:
         for violation in found:
             text = f"{check_name(violation.check)}: {violation.message}"
             if text in known:
-                known.remove(text)  # The same thing may be found twice, and then it is told twice.
+                known.remove(text)  # A violation that is found twice is printed twice.
                 continue
             self.found.append((time_us, text))
             self._tell(time_us, f"{MARK} {text}")
@@ -143,7 +142,7 @@ class Transcript:
             self._tell(time_us, f"{ends}  {lost}{'  '.join(describe_message(message) for message in messages)}")
 
     def _concerns(self, message: PeerMessage, source: int, target: int) -> bool:
-        """Is it about the key, or the reply to what was?"""
+        """True if the message is about the key, or replies to one that was."""
         request = getattr(message, "request", None)
         if isinstance(request, GetRequest | PutRequest):
             about = (request.bucket, request.key) in self._names
@@ -171,7 +170,7 @@ class Transcript:
 def keys_about(
     simulation: Simulation | MixedSimulation | Phases[Any] | BucketSimulation, about: str
 ) -> list[tuple[bytes, bytes]]:
-    """The (bucket, key) pairs that a person means by `bucket:key` or `key`; none for "".
+    """Return the (bucket, key) pairs that match `bucket:key` or `key`. Empty if `about` is empty.
 
     Raises `CallerError` if no client uses such a key.
     """
@@ -193,7 +192,7 @@ def keys_about(
 def run_with_transcript(
     seed: int, options: SimOptions, write: Callable[[str], None], about: str = "", only: Collection[str] = ()
 ) -> Outcome:
-    """`run`, told line by line: the legend, what happens, and at the end all violations with where they were found.
+    """Run one seed, and write the legend, the events, and finally all violations with their times.
 
     Raises `CallerError` for an unknown key.
     """

@@ -1,13 +1,12 @@
-"""Processes that run one task after the other, in an environment of their own choosing.
+"""A pool of worker processes with a chosen hash seed.
 
 Invariants:
-- Results come in the order of the tasks. At most a few tasks a worker are ahead of the result that is waited for.
-- A task whose process dies, or takes longer than the limit, costs its result and no other: the process is replaced.
-- `close` ends all processes at once, also in the midst of a task; so an interrupt ends a batch soon. Workers
-  themselves do not react to Ctrl-C.
+- Results arrive in the order of the tasks. Each worker runs at most a few tasks ahead.
+- If a process dies or exceeds the time limit, only its task is lost, and the process is replaced.
+- `close` ends all processes immediately, even during a task. Workers themselves ignore Ctrl-C.
 
-Rejected: `ProcessPoolExecutor`. It cannot end a task that is under way, one dead process breaks the whole pool, and
-all its processes have the environment (the seed of string hashes) of this one.
+Rejected: `ProcessPoolExecutor`. It cannot cancel a running task, one dead process breaks the whole pool, and its
+processes inherit this one's hash seed.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from quorate.base.errors import QuorateError
 TASKS_AHEAD_PER_JOB = 3
 JOIN_TIMEOUT_S = 10.0
 LOST_IN_A_ROW_MAX = 8
-"""After so many without a result between them it is not the tasks' fault: no process starts at all."""
+"""After this many consecutive lost workers, the pool concludes that no process can start."""
 HASH_SEED_VARIABLE = "PYTHONHASHSEED"
 
 Task = TypeVar("Task")
@@ -35,11 +34,11 @@ Result = TypeVar("Result")
 
 
 class WorkerLost(QuorateError):
-    """A process ended, or was ended, in the midst of its task. The message says how."""
+    """A worker process ended during its task. The message says how."""
 
 
 class _Worker:
-    """One process, and the task that it is at (None: it waits for one)."""
+    """One worker process, and its current task if it has one."""
 
     def __init__(self, function: Callable[[Task], Result]) -> None:
         context = multiprocessing.get_context("spawn")
@@ -48,7 +47,7 @@ class _Worker:
         self.process.start()
         theirs.close()
         self.ticket: tuple[int, int] | None = None
-        """(call of `results`, index of the task) of what it is at."""
+        """Identifies the current task: (call of `results`, index of the task)."""
         self.deadline_s = 0.0
 
     def end(self) -> None:
@@ -58,12 +57,13 @@ class _Worker:
 
 
 class Workers(Generic[Task, Result]):
-    """`jobs` processes that apply `function`, a module's own, to tasks. They start when they are needed."""
+    """Applies a module-level `function` to tasks in up to `jobs` processes, which start on demand."""
 
     def __init__(
         self, function: Callable[[Task], Result], jobs: int, *, limit_s: float, hash_seed: int | None = None
     ) -> None:
-        """`limit_s`: what one task may take. `hash_seed`: of the processes' string hashes; None: as in this one."""
+        """`limit_s` is the time limit of one task. `hash_seed` is the workers' PYTHONHASHSEED, or None to inherit
+        it."""
         assert jobs >= 1
         self._function = function
         self._jobs = jobs
@@ -74,9 +74,9 @@ class Workers(Generic[Task, Result]):
         self._lost_in_a_row = 0
 
     def results(self, tasks: Iterable[Task]) -> Iterator[Result | WorkerLost]:
-        """The result of each task, in order. A call ends the one before, whose tasks under way are of no use then.
+        """Yield the result of each task, in order. A new call discards the unfinished tasks of the previous one.
 
-        Raises `WorkerLost` if process after process ends without any result.
+        Raises `WorkerLost` if too many processes in a row end without a result.
         """
         self._calls += 1
         call = self._calls
@@ -118,11 +118,11 @@ class Workers(Generic[Task, Result]):
     def _give(self, worker: _Worker, ticket: tuple[int, int], task: Task) -> None:
         worker.ticket = ticket
         worker.deadline_s = time.monotonic() + self._limit_s
-        with suppress(OSError):  # It has died; who waits for its result finds that out.
+        with suppress(OSError):  # The worker has died. Waiting for its result will report that.
             worker.connection.send(task)
 
     def _collect(self, call: int, found: dict[int, Result | WorkerLost]) -> None:
-        """Wait until some worker is done, has died or has had its time."""
+        """Wait until a worker finishes, dies or exceeds its time limit."""
         busy = {worker.connection: worker for worker in self._workers if worker.ticket is not None}
         assert busy, "nothing is under way that could be waited for"
         patience_s = max(0.0, min(worker.deadline_s for worker in busy.values()) - time.monotonic())
@@ -154,7 +154,7 @@ class Workers(Generic[Task, Result]):
         return WorkerLost(f"the process that ran it {reason}")
 
     def close(self) -> None:
-        """End all processes, whatever they are at."""
+        """End all processes, even those with a running task."""
         for worker in self._workers:
             worker.end()
         self._workers.clear()
@@ -168,7 +168,7 @@ class Workers(Generic[Task, Result]):
 
 @contextmanager
 def _environment(hash_seed: int | None) -> Iterator[None]:
-    """A process that is started meanwhile has string hashes of this seed."""
+    """Set PYTHONHASHSEED for processes that start within the block."""
     if hash_seed is None:
         yield
         return
@@ -184,9 +184,9 @@ def _environment(hash_seed: int | None) -> Iterator[None]:
 
 
 def _serve(connection: Connection[object, object], function: Callable[[object], object]) -> None:
-    """The life of a worker: until the other side of the connection is gone."""
+    """The main loop of a worker: run tasks until the connection closes."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    gc.freeze()  # What is imported stays; looking at it again in each collection only costs time.
+    gc.freeze()  # Imported objects live for ever, so garbage collection can skip them.
     while True:
         try:
             task = connection.recv()

@@ -1,12 +1,11 @@
-"""One simulated client: a loop of thinking and asking, with a memory for contexts.
+"""A simulated client that sends one random request at a time, and remembers the contexts that it receives.
 
-It picks a key, an operation and any node, and waits for the answer. It puts with the last context that a read or a put
-of its own gave it, with an old one, with none (which replaces everything), or with the empty one. Some writes carry an
-operation id and are then repeated through another node when their outcome is unknown. Every value is unique, so that a
-value names its write.
+A put uses the latest context, an old one, the empty one, or none (which replaces everything). Some writes carry an
+operation id, and are retried through another node if their outcome is unknown. Every value is unique, so it identifies
+its write.
 
-Most requests go to a few keys, so that clients meet; the others to many that are written once or a few times and
-seldom read, which only repair in the background brings home. Some values expire, by themselves or by their bucket.
+Most requests go to a few hot keys, so clients conflict. The others go to many cold keys, which only background repair
+synchronizes. Some values expire, by their own TTL or their bucket's.
 """
 
 from __future__ import annotations
@@ -30,18 +29,18 @@ CONTEXTS_REMEMBERED = 4
 LISTED_MAX: Final = 1_000
 COLD_SHARE = 0.2
 HASTE_SHARE: Final = 0.15
-"""Of acknowledged puts: the client puts the same key again in a moment, without a context, and through any node."""
+"""Share of acknowledged puts after which the client immediately overwrites the key, through any node."""
 HASTE_MAX_MS: Final = 0.5
 BURST_INTERVAL_US: Final = 100_000
 LIST_SHARE = 0.01
 TTL_MAX_MS = 6_000
 
 Answered = WriteEntry | ReadEntry | None
-"""The own put, or the read, that an answer with a context was given to."""
+"""The client's put or read whose reply supplied a context."""
 
 
 class Client:
-    """One client: a loop of thinking and asking, with a memory for contexts."""
+    """Sends one random request at a time, with pauses in between, and remembers contexts."""
 
     def __init__(self, number: int, workload: Dispatcher, rng: SeededRng, pace: float) -> None:
         self.number = number
@@ -51,7 +50,7 @@ class Client:
         self._written = 0
         self._attempts = 0
         self._in_haste: tuple[bytes, bytes] | None = None
-        """Bucket and key that it puts again next."""
+        """The bucket and key that the client overwrites next."""
         self.resting = False
         self._think_min_ms = 20.0 * pace
         self._think_mean_ms = rng.uniform(60.0, 180.0) * pace
@@ -105,7 +104,7 @@ class Client:
         style = 0.7 if in_haste else rng.random()
         delete = rng.chance(deletes)
         operation = self.number << 32 | self._written if delete or rng.chance(0.5) else 0
-        context, source, answered = self._recalled(stored_key, style)  # In haste: none.
+        context, source, answered = self._recalled(stored_key, style)  # An immediate overwrite has no context.
         w = self._workload.fixed(bucket, rng.choice((0, 0, 0, 0, 0, 0, 1, 1, 2, 3)))
         strict = rng.chance(0.1)
         lifetime = rng.random()
@@ -143,7 +142,7 @@ class Client:
         return put, entry
 
     def _recalled(self, stored_key: bytes, style: float) -> tuple[Context | None, Source, Answered]:
-        """The last context of the key, an old one, none, or the empty one; and the answer that it came from."""
+        """Choose the key's latest context, an old one, the empty one, or none. Also returns where it came from."""
         contexts = self._contexts.get(stored_key, [])
         if style < 0.55 and contexts:
             return contexts[-1]
@@ -159,7 +158,8 @@ class Client:
         result: Result | None,
         invoked_us: int,
     ) -> None:
-        """`attempt` None: the request never left. `result` None: nobody will ever tell."""
+        """Handle a reply. `attempt` is None if the request was never sent, and `result` is None if its outcome is
+        unknown."""
         now_us = self._workload.cluster.loop.now_us
         if isinstance(request, GetRequest):
             if isinstance(result, GetResult) and attempt is not None:
@@ -207,7 +207,7 @@ class Client:
         self._workload.acknowledged(entry, result.context.clock, attempt.invoked_us)
 
     def _on_listed(self, request: KeysRequest, result: KeysPage, attempt: Attempt, now_us: int) -> None:
-        """Only what a strict bucket lists is kept: fallbacks are not listed."""
+        """Record a listing, but only of a strict bucket, because listings do not include fallbacks."""
         if request.bucket in self._workload.strict_buckets and not result.cursor:
             wall_ms = self._workload.wall_before(attempt)
             self._workload.history.listings.append(
@@ -245,7 +245,7 @@ class Client:
         del contexts[:-CONTEXTS_REMEMBERED]
 
     def _any_node(self) -> int:
-        """Mostly one that takes requests; now and then one that may be down."""
+        """Choose a node: usually one that is ready, and sometimes one that may be down."""
         machines = self._workload.cluster.machines
         numbers = self._workload.nodes_of(self.number)
         ready = [number for number in numbers if machines[number].ready]

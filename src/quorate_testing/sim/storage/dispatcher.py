@@ -36,11 +36,11 @@ from quorate_testing.sim.cluster.cluster import Cluster
 
 LARGE_MIN_BYTES, LARGE_MAX_BYTES = 10_000, 60_000
 LARGE_SHARE = 0.03
-"""Of the puts of a seed that has large values."""
+"""Share of puts with a large value, in seeds that have large values."""
 SKEW = (8, 4, 2, 1)
-"""How often the first keys of each bucket are used, where some are used more often than others."""
+"""The weights of the first keys of each bucket, if the load is skewed."""
 PATIENCE_MS = 150
-"""How much longer than its request's time limit a client waits before it calls the node mute."""
+"""A client waits this much longer than its timeout before it reports that the node did not reply."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -49,7 +49,7 @@ Result = GetResult | PutResult | KeysPage | ExpiryResult | Failure
 
 
 class Attempt:
-    """One request at one node, until it is answered, broken off, or given up."""
+    """One request to one node, until it is answered, disconnected or timed out."""
 
     __slots__ = (
         "clock_moves",
@@ -73,11 +73,11 @@ class Attempt:
         self.entry = entry
         self.invoked_us = 0
         self.wall_ms = 0
-        """What the clock that is furthest behind said when it was sent."""
+        """The time on the slowest wall clock when the request was sent."""
         self.clock_moves = 0
         self.patience: Timer | None = None
         self.sound = True
-        """No fault was upon its node when it was sent (check A)."""
+        """True if the node was healthy when the request was sent. The availability check uses this."""
         self.done = False
 
 
@@ -129,7 +129,7 @@ class Dispatcher:
     ) -> None:
         self.cluster = cluster
         self.bursts = cluster.options.batch_requests_min == 1
-        """Clients act at the same moments, and mostly ask the same node."""
+        """True if clients act at the same moments, and mostly use the same node."""
         self.buckets = (*BUCKETS, BUCKET_CHANGING) if keyspace.changing else BUCKETS
         self.changing = keyspace.changing
         self.strict_buckets = keyspace.strict_buckets
@@ -142,35 +142,36 @@ class Dispatcher:
         self.issuing = False
         self.resting = False
         self.keys = _hot_keys(keyspace.keys, keyspace.skewed)
-        """Those in use all the time; one that stands there several times is used as many times as often."""
+        """The hot keys. A key that is listed several times is used that much more often."""
         self._sizes = streams.stream("workload", "sizes") if keyspace.large_values else None
         self.cold_keys = [b"cold%d" % number for number in range(keyspace.cold_keys)]
         self._pending: dict[int, dict[int, tuple[Caller, Attempt]]] = {}
-        """By the node that was asked, and the attempt's number."""
+        """The requests in flight, by node and attempt number."""
         self._attempts = 0
         cluster.on_death = self._on_death
 
     def stop(self) -> None:
-        """Issue nothing new; what is under way is still waited for."""
+        """Send no new requests, but still wait for those in flight."""
         self.issuing = False
 
     def rest(self) -> None:
-        """Issue nothing new until `resume`."""
+        """Send no new requests until `resume`."""
         self.resting = True
 
     def fixed(self, bucket: bytes, quorum: int) -> int:
-        """`quorum`, an r or w; 0, which leaves it to the bucket, where these change."""
+        """Return `quorum` (an r or w), or 0 for the bucket's own setting if that changes during the run."""
         return 0 if bucket in self.changing else quorum
 
     def wall_before(self, attempt: Attempt) -> int:
-        """A wall time that no clock was behind while `attempt` was answered, or 0."""
+        """Return a wall time that every clock had reached during `attempt`, or 0 if a clock jumped."""
         return attempt.wall_ms if attempt.clock_moves == self.cluster.clock_moves else 0
 
     def count(self, what: str) -> None:
         self.counts[what] = self.counts.get(what, 0) + 1
 
     def region_of(self, client: int) -> str:
-        """Where a client is: in one region as long as that has members, and a third of them in the last that joined."""
+        """Return a client's region. A client stays there while the region has members. A third move to a region that
+        joins."""
         if not self.cluster.layout.regions:
             return ""
         served = {one.own.region: True for one in self.cluster.machines.values() if one.served and not one.gone}
@@ -178,7 +179,7 @@ class Dispatcher:
         return next((region for region in wanted if region in served), REGIONS[0])
 
     def served_by(self, node: int, stored_key: bytes) -> str:
-        """The region whose replicas answer what `node` is asked about a key now."""
+        """Return the region whose replicas currently serve this key for `node`."""
         asked = self.cluster.machines[node].node
         if asked is None or not self.cluster.layout.regions:
             return ""
@@ -187,8 +188,9 @@ class Dispatcher:
         return self.cluster.machines[replicas[0]].own.region
 
     def written_in(self, node: int, entry: WriteEntry, clock: VersionVector, repeated: bool) -> str:
-        """The region whose replicas have an acknowledged write: `node` may go by a newer ring than it was forwarded
-        by. A retry in another region stores the first attempt's event there, and adds none of its own."""
+        """Return the region whose replicas have an acknowledged write. `node` may have adopted a newer ring since it
+        forwarded the write. A retry in another region stores the first attempt's event there, and adds none of its
+        own."""
         served = self.served_by(node, entry.storage_key)
         dots = self.cluster.observer.acked_dots(entry, clock)
         count = partial(self.cluster.copies.count, entry.storage_key, strict=entry.strict, region=served)
@@ -198,8 +200,7 @@ class Dispatcher:
         return served if served in regions or not regions else regions[-1]
 
     def nodes_of(self, client: int) -> list[int]:
-        """The nodes that a client may ask: where there are regions, the members of its own. (One that was removed, and
-        starts again, is in none.)"""
+        """Return the nodes that a client may use: the members of its region, or all nodes if there are no regions."""
         machines, region = self.cluster.machines, self.region_of(client)
         if not region:
             return list(machines)
@@ -207,12 +208,12 @@ class Dispatcher:
         return [number for number in near if not machines[number].gone] or near
 
     def choose_node(self, client: int, rng: SeededRng) -> int:
-        """A node that is ready; any, if there is none."""
+        """Return a random node that is ready, or any node if none is."""
         machines, near = self.cluster.machines, self.nodes_of(client)
         return rng.choice([number for number in near if machines[number].ready] or near)
 
     def any_node(self, client: int, rng: SeededRng) -> int:
-        """Now and then, one that is not ready."""
+        """Like `choose_node`, but occasionally return a node that is not ready."""
         return self.choose_node(client, rng) if rng.chance(0.9) else rng.choice(self.nodes_of(client))
 
     @property
@@ -265,7 +266,7 @@ class Dispatcher:
             elif isinstance(request, ExpiryRequest):
                 store.change_expiry(request, reply)
             elif loop.now_us - attempt.invoked_us > request.timeout_ms * 1000:
-                # As the server does, since the Python clients say when they have sent a write.
+                # The real server does the same, because the Python clients send each write with a timestamp.
                 reply(Failure("unavailable", "the write was on its way for longer than its time limit"))
             else:
                 store.put(request, reply)
@@ -275,7 +276,7 @@ class Dispatcher:
         attempt.patience = loop.after_ms(patience_ms, lambda: self._given_up(client, node, attempt))
 
     def _sized(self, request: PutRequest, entry: WriteEntry) -> PutRequest:
-        """The put of `entry`, with a large value in some seeds, which all its attempts have in common."""
+        """Return the put, with a large value in some seeds. All attempts of a write have the same value."""
         first = not (entry.attempts_open or entry.attempts_unknown or entry.acks) and entry.value == request.value
         if self._sizes is not None and first and not entry.delete and self._sizes.chance(LARGE_SHARE):
             length = LARGE_MIN_BYTES + self._sizes.below(LARGE_MAX_BYTES - LARGE_MIN_BYTES)
@@ -283,7 +284,7 @@ class Dispatcher:
         return request if entry.value == request.value else msgspec.structs.replace(request, value=entry.value)
 
     def acknowledged(self, entry: WriteEntry, clock: VersionVector, invoked_us: int) -> None:
-        """A node said that W replicas have it. Do they, at this moment (check W)?"""
+        """Record an acknowledgement, and check that W nodes hold the write at this moment."""
         observer = self.cluster.observer
         observer.acknowledged(entry, clock)
         dots = observer.acked_dots(entry, clock)
@@ -317,7 +318,7 @@ class Dispatcher:
             self.violations.append(Violation(Check.WRITE_QUORUM, message))
 
     def _check_every_region(self, entry: WriteEntry, dots: list[Dot]) -> None:
-        """With w=each, has a majority of each region it?"""
+        """Check that a majority of each region holds a write with w=each."""
         own = self.cluster.replicas(entry.storage_key, entry.region)
         for region in REGIONS[: len(self.cluster.layout.regions)]:
             copies = max(self.cluster.copies.count(entry.storage_key, dot, True, region=region) for dot in dots)

@@ -1,12 +1,12 @@
-"""A simulated client of counters, hashes and sets, and what must come of its writes (check "elements").
+"""A simulated client of counters, hashes and sets, and the check of its writes.
 
-It takes no part in plain values. Each client adds a power of 1,000 of its own to the counters, so that a sum shows how
-often each client's increments are in it. Collections are judged name by name: an acknowledged add stays if every remove
-had ended before it began, and an acknowledged remove stands, in a strict bucket, if every add had been acknowledged
-before. In between either is right, since a concurrent add wins.
+Each client increments by its own power of 1,000, so a sum shows how many of each client's increments it contains.
+Collections are checked element by element. An acknowledged add survives if every remove ended before it began. In a
+strict bucket, an acknowledged remove holds if every add was acknowledged before it. Otherwise both results are allowed,
+because a concurrent add wins.
 
-What a write answers is judged as a read: the new sum, and that the write has changed nothing. (Of two that do the same
-at the same time both may be told that it was they.)
+The reply to a write is checked like a read: it gives the new sum, or says that nothing changed. (Two concurrent
+identical writes may both report a change.)
 """
 
 from __future__ import annotations
@@ -32,22 +32,22 @@ from quorate_testing.sim.machine.pages import with_all_elements
 from quorate_testing.sim.storage.dispatcher import Attempt, Dispatcher, Request, Result
 
 COUNTERS: Final = {b"count": COUNTER, b"counts": HASH + b"n"}
-"""Key → the element that is incremented: a string, and a field of a hash."""
+"""The element that is incremented in each key: a string, or a field of a hash."""
 COLLECTIONS: Final = {b"set": SET, b"hash": HASH}
 KEYS: Final = (*COUNTERS, *COLLECTIONS)
 NAMES: Final = [(BUCKET_ELEMENTS, key) for key in KEYS]
 MEMBERS: Final = 40
-"""Of each collection."""
+"""Number of possible members of each collection."""
 COUNTED_MAX: Final = 999
-"""So often each client increments a counter at most."""
+"""Maximum number of times that each client increments a counter."""
 CLEAR_SHARE: Final = 0.03
-"""Of the changes of a collection: all of it is deleted, as DEL does it, or with its members."""
+"""Share of a collection's changes that clear it, either like DEL or by removing its members."""
 THINK_MEAN_MS: Final = 60.0
 NEVER_US: Final = 1 << 62
 
 
 class ElementWriteEntry(msgspec.Struct):
-    """One increment, add or remove. An unknown one may still be done, so it never ends."""
+    """One increment, add or remove. If its outcome is unknown, it has no end time, because it may still take effect."""
 
     storage_key: bytes
     client: int
@@ -62,38 +62,38 @@ class ElementWriteEntry(msgspec.Struct):
 
 
 class ElementReadEntry(msgspec.Struct):
-    """What a counter or a collection was read as, or what the answer to a write says of it."""
+    """The state of a counter or collection, as a read or the reply to a write showed it."""
 
     storage_key: bytes
     invoked_us: int
     ended_us: int
     sum: int | None
-    """None: this is about a collection."""
+    """The counter's value. None for a collection."""
     members: dict[bytes, bool]
-    """Element → is it there? Empty for a counter."""
+    """Whether each element is present. Empty for a counter."""
     fields: dict[bytes, bytes]
-    """Element → the value read there."""
+    """The value that was read for each field."""
     own: ElementWriteEntry | None = None
-    """The write whose answer this is."""
+    """The write that this reply belongs to. None for a read."""
     region: str = ""
-    """Where; "": in all regions."""
+    """The region of the read. Empty if it applies to all regions."""
 
 
 class ElementHistory:
-    """What these clients did and were told. Writes that were not done are left out."""
+    """The operations of all element clients. Failed writes are omitted."""
 
     def __init__(self) -> None:
         self.by_key: dict[bytes, list[ElementWriteEntry]] = {}
         self.reads: list[ElementReadEntry] = []
         self.under_way: dict[int, bytes] = {}
-        """Client → storage key of its write: it may be acknowledged already, and the client not know it yet."""
+        """The key of each client's write in flight. The write may be acknowledged before the client knows it."""
 
 
 class ElementClient:
-    """It looks like a `Client` to the workload."""
+    """Reads and changes counters, hashes and sets, one request at a time."""
 
     def __init__(self, number: int, place: int, workload: Dispatcher, history: ElementHistory, rng: SeededRng) -> None:
-        """`place`: among its kind, from 0."""
+        """`place` is this client's index among the element clients."""
         self.number = number
         self.rng = rng
         self.resting = False
@@ -181,11 +181,11 @@ class ElementClient:
 
 
 Seen = tuple[int | None, dict[bytes, bool], dict[bytes, bytes]]
-"""`sum`, `members` and `fields` of a `ElementReadEntry`."""
+"""The `sum`, `members` and `fields` of an `ElementReadEntry`."""
 
 
 def shown(key: bytes, result: GetResult) -> Seen:
-    """What a reader sees."""
+    """Return the state that a read shows."""
     elements = result.collection.elements if result.collection is not None else ()
     there = {kind + name: value for kind in (HASH, SET) for name, value in values(elements_of_type(elements, kind))}
     if key == b"count":
@@ -200,7 +200,7 @@ def shown(key: bytes, result: GetResult) -> Seen:
 
 
 def answered(change: Change, result: PutResult) -> Seen:
-    """The same, as the answer to a write tells it: the sum with the increment, or that nothing was to be done."""
+    """Return the state that a write's reply shows: the new sum, or that nothing needed to change."""
     if change.action == CLEAR:
         return None, {}, {}
     (outcome,) = result.outcomes
@@ -215,12 +215,12 @@ def answered(change: Change, result: PutResult) -> Seen:
 def check_elements(
     elements: ElementHistory, finals: dict[bytes, Record], strict: bool, history: History
 ) -> list[Violation]:
-    """Check "elements" of a whole run. `finals`: storage key → what is stored in the end."""
+    """Check all counters and collections of a run. `finals` has the final record of each key."""
     violations = []
     for key, record in finals.items():
         result = got(record, 0, 0)
         read = ElementReadEntry(key, NEVER_US - 1, NEVER_US, *shown(split_storage_key(key)[2], result))
-        # Who removes a member on replicas that have lost it does not know of it: another one brings it back.
+        # A remove on replicas that have lost the member does not cover it, so another replica brings it back.
         knowing = strict and not history.lost_since(key, 0)
         violations += _check_read(read, elements.by_key.get(key, []), knowing, "in the end")
     for read in elements.reads if strict else []:
@@ -265,7 +265,8 @@ def _check_read(read: ElementReadEntry, writes: list[ElementWriteEntry], strict:
 
 
 def _must_be_there(writes: list[ElementWriteEntry], settled: list[ElementWriteEntry], strict: bool) -> bool | None:
-    """Must a member be there after these of its writes (True), must it not (False), or is either right (None)?"""
+    """Return True if a member must be present after these writes, False if it must not, and None if both are
+    allowed."""
     adds = [write for write in writes if write.change.action == ASSIGN]
     removes = [write for write in writes if write.change.action != ASSIGN]
     if not adds:

@@ -1,12 +1,12 @@
-"""A simulated client of a bucket without conflicts, whose keys must behave like linearizable registers ("register").
+"""A simulated client of a `conflicts=none` bucket, whose keys must be linearizable (check "register").
 
-It puts, deletes, exchanges and increments, mostly under a condition, and reads. Writes carry an operation id and are
-repeated through other nodes, as the clients of users do; increments are not. However often a write was tried, it is one
-operation here: it takes effect once between its beginning and its answer, and never if it was answered as refused.
+It reads, puts, deletes, swaps and increments, mostly with a condition. Writes other than increments carry an operation
+id, and are retried through other nodes. All attempts count as one operation, which takes effect once between its start
+and its reply, or never if it was refused.
 
-Values are random numbers, so that each one, and each sum, names the write that has made it. Clients use a few keys
-together for a moment, and then others. So histories stay short enough to be judged; some requests go back to an older
-key, and in the end all are read once more.
+Values are random numbers, so each value and each sum identifies its write. The clients share a few keys for a short
+turn and then move on, which keeps histories short enough to check. Some requests return to an older key, and all keys
+are read again at the end.
 """
 
 from __future__ import annotations
@@ -44,29 +44,29 @@ from quorate_testing.sim.storage.dispatcher import Attempt, Request, Result
 CHECK: Final = "register"
 KEYS_TOGETHER: Final = 3
 TURNS_MS: Final = (250, 250, 1_000)
-"""How long the clients use the same keys, one of which each seed chooses."""
+"""Each seed chooses one of these as the time for which the clients use the same keys."""
 OLDER_SHARE: Final = 0.15
-"""Of the requests: to an earlier key, mostly one of the last few turns."""
+"""Share of requests that go to an earlier key, usually from the last few turns."""
 OLDER_TURNS: Final = 8
 THINK_MEAN_MS: Final = 40.0
 ATTEMPTS_MAX: Final = 4
 NUMBERS: Final = 1 << 40
 STATES_MAX: Final = 30_000
-"""Of one search."""
+"""Maximum number of states in one search for a linearization."""
 
 
 class RegisterHistory:
-    """What these clients did and were told, by storage key."""
+    """The operations of all register clients, by storage key."""
 
     def __init__(self, turn_ms: int) -> None:
         self.turn_ms = turn_ms
         self.by_key: dict[bytes, list[Operation]] = {}
         self.names: list[tuple[bytes, bytes]] = []
-        """(bucket, key) of all that were used."""
+        """(bucket, key) of all keys that were used."""
         self._used: dict[bytes, bool] = {}
 
     def begin(self, storage_key: bytes, key: bytes, operation: Operation) -> int:
-        """Returns its place in the history of the key."""
+        """Add an operation to the key's history, and return its index."""
         if key not in self._used:
             self._used[key] = True
             self.names.append((BUCKET_REGISTERS, key))
@@ -75,12 +75,12 @@ class RegisterHistory:
         return len(history) - 1
 
     def read(self, storage_key: bytes, result: GetResult, invoked_us: int, now_us: int) -> None:
-        """Somebody has read the key besides the clients."""
+        """Record the final read of a key, which belongs to no client."""
         self.by_key[storage_key].append(Operation(READ, shown(result), invoked_us, now_us, name="in the end"))
 
 
 def shown(result: GetResult) -> Value:
-    """What a key holds. Several values, which must not be, are none that was written."""
+    """Return the key's value. Siblings are a bug here, and give a tuple that matches no write."""
     values = [int(sibling.value) for sibling in result.siblings]
     return tuple(values) if len(values) > 1 else values[0] if values else None
 
@@ -104,11 +104,11 @@ class Load(Protocol):
     def count(self, what: str) -> None: ...
 
     def send(self, client: RegisterClient, node: int, request: GetRequest | PutRequest, entry: None) -> None:
-        """Have `on_answer` called once, with None if nobody knows what became of the request."""
+        """Send a request. The client's `on_answer` is called once, with None if the outcome is unknown."""
 
 
 class RegisterClient:
-    """It looks like a `Client` to the workload."""
+    """Reads and writes `conflicts=none` keys, one request at a time."""
 
     def __init__(self, number: int, workload: Load, rng: SeededRng) -> None:
         self.number = number
@@ -116,11 +116,11 @@ class RegisterClient:
         self.resting = False
         self._workload = workload
         self._seen: dict[bytes, tuple[Context, Value]] = {}
-        """Key → what it was last told of it."""
+        """The latest context and value that the client has seen for each key."""
         self._written = 0
         self._attempts = 0
         self._in_doubt = False
-        """An earlier attempt may have been done."""
+        """True if an earlier attempt may have taken effect."""
         self._key = b""
         self._place = 0
 
@@ -145,7 +145,7 @@ class RegisterClient:
         workload.send(self, workload.any_node(self.number, self.rng), request, None)
 
     def _made(self, key: bytes, now_us: int) -> tuple[GetRequest | PutRequest, Operation]:
-        """A request, and what it does to a register if it is done."""
+        """Return a random request, and the register operation that represents it."""
         rng = self.rng
         timeout_ms = 200 + rng.below(800)
         name = f"c{self.number}#{self._written}"
@@ -212,7 +212,7 @@ class RegisterClient:
         self.think()
 
     def _answered(self, operation: Operation, result: PutResult, now_us: int) -> Operation:
-        """The write, now that its outcome is known."""
+        """Return the operation, updated with its reply."""
         if not result.done:
             return replace(operation, completed_us=now_us, outcome=FAILED)
         value, expected = operation.value, operation.expected
@@ -224,18 +224,18 @@ class RegisterClient:
             (before,) = result.outcomes
             assert before is None or isinstance(before, bytes), "a string was exchanged"
             expected = None if before is None else int(before)
-        if result.context.clock:  # Redis commands give none.
+        if result.context.clock:  # Redis commands return no context.
             self._seen[self._key] = (result.context, value)
         return replace(operation, kind=CAS, value=value, expected=expected, completed_us=now_us, outcome=OK)
 
     def _told(self, result: GetResult) -> Value:
-        """What the key held."""
+        """Return the previous value that the reply reports."""
         value = shown(result)
         self._seen[self._key] = (result.context, value)
         return value
 
     def _not_done(self, request: PutRequest, result: Result | None, history: list[Operation]) -> None:
-        """As far as this attempt is concerned, or nobody knows."""
+        """Handle an attempt that failed, or whose outcome is unknown."""
         workload = self._workload
         unknown = result is None or (isinstance(result, Failure) and result.kind == "unknown")
         workload.count("register maybe written" if unknown else "register not written")
@@ -255,23 +255,23 @@ class RegisterClient:
 
 
 def _is_met(condition: int, expected: Value, found: Value) -> bool:
-    """Should a write under `condition` have been done that found this? A key without a value may have been deleted
-    since the context was given, so nothing is asked of that."""
+    """True if a write with `condition` should have succeeded on the value `found`. An absent key proves nothing,
+    because it may have been deleted since the context was read."""
     if condition == IF_UNCHANGED:
         return found is not None and found == expected
     return (found is None) == (condition == IF_ABSENT)
 
 
 def _miss(operation: Operation) -> Operation:
-    """What is known if the answer shows a value that would have met the condition: another attempt has found another.
-    (The node that answered is bound to what that one was told.)"""
+    """Return the operation for a refused write whose reply shows a value that meets its condition. An earlier attempt
+    then found another value, and the node must repeat that attempt's refusal."""
     if operation.expected is SOMETHING:
         return replace(operation, kind=READ, value=None, outcome=OK)
     return replace(operation, outcome=OK, swapped=False)
 
 
 def check_registers(history: RegisterHistory) -> tuple[list[Violation], dict[str, int]]:
-    """Check "register" of a whole run; returns verdict → keys as well."""
+    """Check that every register is linearizable. Also returns the number of keys with each verdict."""
     violations, counts = [], dict.fromkeys((LINEARIZABLE, NOT_LINEARIZABLE, UNDECIDED), 0)
     for storage_key, operations in history.by_key.items():
         judgement = search(operations, STATES_MAX)

@@ -1,7 +1,7 @@
-"""A simulated client that changes lifetimes beside the writers: what keeps sessions alive, and lets them end.
+"""A simulated client that extends, shortens and removes TTLs while other clients write.
 
-It takes no part in the values, so all that the checkers ask of the writers must hold as if it were not there.
-Besides, what it was told is done must stand for as long as the value does (check "life").
+It writes no values, so it must not affect the checks of the writers. An acknowledged change of a TTL must last as long
+as the value does (check "life").
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ THINK_MEAN_MS: Final = 120.0
 
 
 class Keeper:
-    """It looks like a `Client` to the workload."""
+    """Changes the TTLs of hot keys, one request at a time."""
 
     def __init__(self, number: int, workload: Dispatcher, rng: SeededRng) -> None:
         self.number = number
@@ -64,9 +64,9 @@ class Keeper:
 
 
 def check_lifetimes(history: History, storage_key: bytes, final: Record) -> list[Violation]:
-    """Check "life" of one key: an acknowledged change of a lifetime, or a later one, stands wherever the value does.
+    """Check that each surviving value of one key has its acknowledged TTL change, or a later one.
 
-    `final`: all that stands in the end or was collected. After a legitimate loss nothing is asked.
+    `final` includes collected siblings. A key is exempt after a permitted loss.
     """
     violations = []
     standing = {sibling.dot: sibling for sibling in final.siblings}

@@ -1,7 +1,6 @@
-"""The judge of one run: looks at all disks while replicas converge, and hands the history to the checkers in the end.
+"""Inspects all disks while replicas converge, and runs the checks on the history at the end.
 
-It only looks. What it waits for and for how long is the business of the run (`run.py`), what is right that of the
-checkers; here the two meet what lies on the disks.
+This module changes nothing. `sim/run.py` decides how long to wait, and `sim/checks/` defines what is correct.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ from quorate_testing.sim.storage.workload import Workload
 
 
 class Judge:
-    """Of one run. `violations` collects what must not be."""
+    """Runs the checks of one run, and collects their `violations`."""
 
     def __init__(
         self,
@@ -46,7 +45,7 @@ class Judge:
         choices: Choices,
         changing: bool,
     ) -> None:
-        """`changing`: the membership may change in this run."""
+        """`changing` is true if the membership may change in this run."""
         self._cluster = cluster
         self._workload = workload
         self._changes = changes
@@ -55,9 +54,9 @@ class Judge:
         self._changing = changing
         self.violations: list[Violation] = []
         self.counts: dict[str, int] = {}
-        """How often the checks found something to look at."""
+        """Number of cases that each check inspected."""
         self._one_kept_until_us: dict[bytes, int] = {}
-        """Bucket → until when it kept only the last of concurrent writes, for whichever member."""
+        """For each bucket, the last time at which any member used last-write-wins for it."""
 
     # While replicas converge.
 
@@ -73,14 +72,14 @@ class Judge:
         return [name for name in self.names() if not self._same(name)]
 
     def alike(self) -> bool:
-        """Are all replicas of every key equal?"""
+        """True if all replicas of every key are equal."""
         return all(self._same(name) for name in self.names())
 
     def _same(self, name: tuple[bytes, bytes]) -> bool:
         return len(set(self._bodies(*name).values())) == 1
 
     def _bodies(self, bucket: bytes, key: bytes) -> dict[int, bytes | None]:
-        """What each replica holds of a key, without its envelope."""
+        """Return each replica's record of a key, without its envelope."""
         stored_key = self._cluster.locate(bucket, key)
         bodies: dict[int, bytes | None] = {}
         for number in self._cluster.rings.write_replicas(stored_key):
@@ -92,7 +91,7 @@ class Judge:
         return bodies
 
     def strays(self) -> list[tuple[int, bytes]]:
-        """(member, storage key) of records on members that do not keep them."""
+        """Return (member, storage key) of records on members that are not their replicas."""
         cluster = self._cluster
         return [
             (number, key)
@@ -102,40 +101,40 @@ class Judge:
         ]
 
     def dead(self) -> list[tuple[int, bytes]]:
-        """(member, storage key) of records with something in them that has been dead for long enough."""
+        """Return (member, storage key) of records with a sibling that is due for collection."""
         horizon_ms = self._cluster.earliest_wall_ms() - self._cluster.options.grace_ms
         return [
             (number, key)
             for number in self._cluster.awaited()
             for key, stored in self._cluster.machines[number].disk.values[Space.DATA].items()
             if (record := readable_record(key, stored)) is not None
-            # A register goes as a whole.
+            # A register's record is only ever collected whole.
             and not (record.elements and bucket_of_storage_key(key) == BUCKET_REGISTERS)
             and any(0 < dead_since_ms(sibling) < horizon_ms for sibling in record.siblings)
         ]
 
     def trees_ready(self) -> bool:
-        """Does every member call all its hash trees ready?"""
+        """True if every member reports all its hash trees as ready."""
         partitions = len(self._cluster.ring.owners)
         nodes = [self._cluster.machines[number].node for number in self._cluster.awaited()]
         return all(node is not None and node.trees.report()["ready"] == partitions for node in nodes)
 
     def check_trees(self, machine: Machine, when: str) -> None:
-        """Check T of one machine, at this moment."""
+        """Check the hash trees of one machine now."""
         if machine.node is not None:
             self.violations += check_trees(machine.number, machine.node, machine.disk, when)
 
-    # In the end.
+    # At the end of the run.
 
     def judge(self) -> None:
-        """Judge the whole history by what lies on the disks now."""
+        """Check the whole history against the current contents of the disks."""
         writes = checkers.by_key(self._workload.history.writes)
         rings = self._cluster.rings
         self._one_kept_until_us = {bucket: rings.one_kept_until_us(bucket) for bucket, _ in self.names()}
         finals = {
             self._cluster.locate(bucket, key): self._judge_key(bucket, key, writes) for bucket, key in self.names()
         }
-        for name in self._workload.registers.names:  # What these may hold is judged by `check_registers`.
+        for name in self._workload.registers.names:  # `check_registers` checks the values of these keys.
             del finals[self._cluster.locate(*name)]
         left = self._cluster.copies.hints_left()
         if left:
@@ -157,7 +156,7 @@ class Judge:
         self.counts.update({f"keys without conflicts: {verdict}": keys for verdict, keys in verdicts.items()})
 
     def _judge_key(self, bucket: bytes, key: bytes, writes: dict[bytes, list[WriteEntry]]) -> Record:
-        """Judge what is left of one key; returns its final record."""
+        """Check the final state of one key, and return its final record."""
         cluster, observer = self._cluster, self._observer
         stored_key = cluster.locate(bucket, key)
         replicas = cluster.rings.write_replicas(stored_key)
@@ -194,7 +193,7 @@ class Judge:
         self.counts.update({f"session pairs: {guarantee}": pairs for guarantee, pairs in findings.pairs.items()})
 
     def _judge_quorums(self, history: History, finals: dict[bytes, Record], quorum_min: int) -> None:
-        """What is promised where R and W replicas meet. `history`: of one region."""
+        """Check the guarantees that need overlapping quorums, on the history of one region."""
         observer, graves = self._observer, self._cluster.graves
         n, w = self._cluster.defaults.n, self._cluster.defaults.w
         self.violations += checkers.check_quorum_reads(history, observer, n, graves, quorum_min)
@@ -210,7 +209,7 @@ class Judge:
         self.counts[name] = self.counts.get(name, 0) + asked
 
     def _judge_registers(self, finals: dict[bytes, Record]) -> None:
-        """Measure how many keys were linearizable, and demand it of the cluster's metadata (check M)."""
+        """Measure how many keys were linearizable, and check that the cluster's metadata was."""
         cluster, history, choices = self._cluster, self._workload.history, self._choices
         buckets = set(choices.strict_buckets) & set(choices.last_write_wins)
         if choices.layout.regions:

@@ -19,8 +19,8 @@ from quorate_testing.sim.storage.register_client import TURNS_MS, RegisterClient
 from quorate_testing.sim.storage.ttl_client import Keeper
 
 PACES: Final = (0.3, 0.8, 1.5, 2.0)
-"""Some seeds have hurried clients, so that requests meet within one turn and within one sync; others leave time between
-faults for little but these, and cost little."""
+"""Factors for the clients' pauses. Fast clients make requests meet within one turn or one sync. Slow ones make a run
+cheap, with mostly faults."""
 
 AnyClient = Client | Keeper | ElementClient | RegisterClient
 
@@ -75,7 +75,7 @@ class Workload(Dispatcher):
             client.think()
 
     def quiet(self) -> bool:
-        """Do all clients rest, with nothing under way that they still wait for or would repeat?"""
+        """True if all clients are paused, with no request in flight or awaiting a retry."""
         return self.resting and all(client.resting for client in self._clients)
 
     def resume(self) -> None:
@@ -86,8 +86,8 @@ class Workload(Dispatcher):
                 client.think()
 
     def promised(self) -> dict[bytes, VersionVector]:
-        """Storage key → a clock that covers what is acknowledged, also of writes under way: they may be so already, and
-        the client not know it yet."""
+        """Return, for each key, a clock that covers its acknowledged writes. This includes writes in flight, which may
+        be acknowledged before their client knows it."""
         observer = self.cluster.observer
         clocks = {key: dict(clock) for key, clock in observer.acked_clocks().items()}
         for write in self.history.writes:

@@ -29,7 +29,7 @@ class StreamCopy:
         self.items: dict[str, Document] = {}
 
     async def read(self, rng: SeededRng) -> bool:
-        """One page of each shard. True if there was nothing more."""
+        """Read one page of each shard. Returns True if there was nothing more."""
         return all([await self._read(rng, shard) for shard in self._starts])
 
     async def _read(self, rng: SeededRng, shard: str) -> bool:
@@ -66,7 +66,7 @@ class FeedCopy:
         self.values: dict[bytes, list[bytes]] = {}
 
     async def read(self, rng: SeededRng) -> bool:
-        """One page. True if there was nothing more."""
+        """Read one page. Returns True if there was nothing more."""
         page = await self._link.changes(rng, self._bucket, self._cursor, rng.choice(PAGE_SIZES))
         if page is None:
             return False

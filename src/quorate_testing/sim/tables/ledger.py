@@ -61,7 +61,7 @@ def _query(index: str, value: Document, limit: int) -> Document:
 
 class Ledger:
     def __init__(self, link: Link, table: Table, shards: int) -> None:
-        """`shards`: of the table's stream; 0: it has none."""
+        """`shards` is the number of shards of the table's stream, or 0 if it has no stream."""
         self._sdk = Sdk(link, table)
         self._table = table
         self._shards = shards
@@ -189,7 +189,7 @@ class Ledger:
         return None if items is None else {name_of(item): item for item in items}
 
     def _fed_items(self) -> dict[str, Document]:
-        """The bucket also holds the description, receipts and the stream."""
+        """Return the items in the feed's copy. The bucket also holds the description, receipts and the stream."""
         items = [json.loads(values[0]) for key, values in self._feed.values.items() if key.startswith(b"i")]
         return {name_of(item): item for item in items}
 

@@ -26,13 +26,13 @@ from quorate_testing.sim.tables.sdk import Document, FeedPage
 T = TypeVar("T")
 
 TIMEOUTS_MS: Final = (300, 2_000, 15_000)
-"""Of clients. The node goes on with a request that its client has given up."""
+"""Possible client timeouts. The node continues a request after its client has given up."""
 LOST_SHARE: Final = 0.05
-"""Of the replies, while `loses_replies` is set."""
+"""Share of replies that are dropped while `loses_replies` is set."""
 
 
 class Server(NamedTuple):
-    """Of one life of a node."""
+    """The front end and data layer of one process of a node."""
 
     node: Node
     database: Database
@@ -41,7 +41,7 @@ class Server(NamedTuple):
 
 
 class TablePorts:
-    """An `sdk.Link`."""
+    """Implements `sdk.Link` on a simulated cluster."""
 
     def __init__(self, cluster: Cluster, trace: Trace, rng: SeededRng, on_transaction: Callable[[int], None]) -> None:
         self._cluster = cluster
@@ -50,7 +50,7 @@ class TablePorts:
         self._on_transaction = on_transaction
         self._servers: dict[int, Server] = {}
         self._waiting: dict[int, tuple[int, Callable[[None], None]]] = {}
-        """Request → its node, and what ends it."""
+        """For each request in flight, its node and the callback that ends it."""
         self._requests = 0
         self.loses_replies = False
         cluster.on_death = self._on_death
@@ -106,7 +106,7 @@ class TablePorts:
         return None if isinstance(result, Failure) else result
 
     async def at(self, number: int, rng: SeededRng, what: str, run: Callable[[Server], Operation[T]]) -> T | None:
-        """None: the node is down, or its reply does not come in time."""
+        """Run an operation at one node. Returns None if the node is down, or does not reply in time."""
         machine = self._cluster.machines.get(number)
         if machine is None or machine.node is None or (process := machine.process) is None:
             await self.pause(TIMEOUTS_MS[0])

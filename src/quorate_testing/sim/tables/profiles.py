@@ -40,7 +40,8 @@ class Profiles:
         self._table.count(f"put {'failed' if result is None else 'ok'}")
 
     async def audit(self, rng: SeededRng) -> bool:
-        """False: a read has failed, or the replicas are still converging. Each region reads its own."""
+        """Compare the index and the feed with a listing, in each region. Returns False if a read has failed, or the
+        replicas are still converging."""
         before = await self._ports.agreed(rng, "read the profiles", _read_all)
         if before is None or not await self.feed.read(rng):
             return False

@@ -30,7 +30,7 @@ from quorate_testing.sim.transactions.dialogue import Table
 from quorate_testing.sim.transactions.phases import LIMIT_MS, Phases
 
 PROFILE_SHARE: Final = 0.2
-"""Of the turns."""
+"""Share of turns that use the bucket of profiles."""
 FOLLOW_MS: Final = 300
 AUDIT_INTERVAL_MS: Final = 50
 
@@ -70,7 +70,7 @@ class TableLoad(Bursts):
         self.begin(game.turn(SeededRng(rng.below(1 << 31))), done)
 
     def touch(self, key: str, rng: SeededRng) -> None:
-        """The retries of clients meet the held keys instead."""
+        """Do nothing, because the clients' retries already contend for held keys."""
 
     def begin(self, operation: Operation[Any], done: Callable[[Any], None] = lambda _: None) -> None:
         def end(result: object) -> None:

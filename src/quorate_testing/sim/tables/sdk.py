@@ -64,7 +64,7 @@ class Sdk:
         return answer
 
     async def items(self, rng: SeededRng, operation: str, request: Document) -> list[Document] | None:
-        """Of all pages of a query or scan."""
+        """Return the items of all pages of a query or scan."""
         found: list[Document] = []
         while (page := await self.call(rng, operation, request)).ok:
             found += page.value["Items"]

@@ -17,7 +17,7 @@ from quorate_testing.sim.transactions.serializability import Append, Read, Trans
 
 CHECK: Final = "serial"
 WIDTH: Final = 8
-"""Of an element in a string, so that the reply of `APPEND` gives the number of elements."""
+"""The width of each element in a string, so that the reply of `APPEND` gives the number of elements."""
 ANOMALIES_SHOWN: Final = 3
 AUDITED_TOGETHER: Final = 16
 

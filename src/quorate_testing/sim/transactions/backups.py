@@ -34,7 +34,7 @@ class Backup(NamedTuple):
     pages: PageSet
 
     def restored(self, bucket: str) -> list[tuple[bytes, bytes]]:
-        """(key, body) of a bucket, as `quorate restore` sends them."""
+        """Return (key, body) of a bucket's records, as `quorate restore` sends them."""
         return [
             (key, intents.restored(key, body, self.bodies.get, self.pages))
             for (of_bucket, key), body in self.bodies.items()
@@ -66,7 +66,7 @@ class BackupRun:
         self._timeout = cluster.loop.after_ms(DRAIN_LIMIT_MS, self._freeze)
 
     def _at(self, number: int, delay_ms: float, step: Callable[[], None]) -> None:
-        """Do `step` in a node's process, unless that has ended or is paused: then the node has no part."""
+        """Run `step` in a node's process. A node that is down or paused is left out."""
 
         def do() -> None:
             machine = self._cluster.machines[number]

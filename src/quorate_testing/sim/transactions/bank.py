@@ -44,7 +44,7 @@ class Bank:
         return self._check(table, table.atomically([("GET", key) for key in self.keys], rng))
 
     def _transfer_watching(self, source: str, target: str, amount: int | None) -> Dialogue[None]:
-        """`amount`: None for all that there is."""
+        """Transfer money with `WATCH`. An `amount` of None moves the whole balance."""
         table, balances = self._table, []
         if not (yield from table.command("WATCH", source, target)).ok:
             return

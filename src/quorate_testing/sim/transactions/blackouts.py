@@ -59,7 +59,7 @@ class Blackouts:
             self._await_commit(fault, LOOKS_MAX)
 
     def _await_commit(self, fault: Occurrence, looks: int) -> None:
-        """Random times seldom fall between a commit and the resolution of its intents."""
+        """Wait for a commit, because random times rarely fall between a commit and the resolution of its intents."""
         if members_with_needed_commit_records(self._cluster):
             self._cluster.loop.after_ms(fault.rng.choice((0.0, 2.0)) * fault.rng.random(), partial(self._strike, fault))
         elif looks:
@@ -68,7 +68,7 @@ class Blackouts:
             self._is_aiming = False
 
     def _can_strike(self) -> bool:
-        """Not while a store is being filled: together with a lost disk, a blackout needs an operator."""
+        """False while a store is bootstrapping: a blackout on top of a lost disk needs an operator."""
         if not self._scene.running or self._faults.skipping or self._cluster.bootstrap():
             return False
         return all(self._cluster.remembers(number) for number in self._cluster.present())

@@ -15,17 +15,17 @@ from quorate_testing.sim.transactions.dialogue import Table
 
 CLIENTS_MIN, CLIENTS_MAX = 3, 8
 TURNS_PER_S: Final = 16
-"""Of all clients together, on average. They come in bursts, so that few transactions meet often."""
+"""Average rate of all clients together. Turns come in bursts, so even a few transactions often conflict."""
 BURSTS_MS: Final = (150.0, 600.0, 1_500.0)
 CONTENTION_THINK_MS: Final = 30.0
 PATIENCE_MS: Final = 2_000
-"""A client that has waited so long goes on with another connection, and still notes the reply."""
+"""After this long, a client continues on another connection, but still records the late reply."""
 OVERDUE_MAX: Final = 4
-"""For each client."""
+"""Maximum number of overdue requests for each client."""
 
 
 class Bursts(ABC):
-    """All clients. A subclass says what a turn is."""
+    """Schedules the turns of all clients. A subclass defines what a turn does."""
 
     def __init__(
         self,
@@ -109,7 +109,7 @@ class Bursts(ABC):
         self.turn(number, rng, go_on)
 
     def any_node(self, rng: SeededRng) -> int:
-        """One that is ready; 0 if there is none."""
+        """Return a random node that is ready, or 0 if there is none."""
         return rng.choice([number for number, machine in self._cluster.machines.items() if machine.ready] or [0])
 
     def _tell(self, client: int, kind: int, line: str) -> None:

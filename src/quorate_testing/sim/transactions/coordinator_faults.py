@@ -1,8 +1,8 @@
-"""Strikes the coordinator of a transaction between two of its steps.
+"""Injects faults at the coordinator of a transaction, between two of its steps.
 
-Faults that come at a random time almost never hit the milliseconds of a commit. These come a drawn number of callbacks
-after a request has arrived, or when its intents or its mark appear. A coordinator that is only paused or cut off is the
-harder case: it goes on after other nodes have aborted its transaction.
+Faults at random times almost never hit the milliseconds of a commit. These faults come a random number of callbacks
+after a request arrives, or when its intents or its commit mark appear. A paused or partitioned coordinator is the
+harder case, because it continues after other nodes have aborted its transaction.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ CALLBACKS_MAX: Final = 30
 LOOK_INTERVAL_MS_MAX: Final = 20.0
 ABSENCES_MS: Final = (50.0, 600.0, 600.0, 1_500.0, 4_000.0)
 BLOWS: Final = ("kill", "kill", "power", "pause", "pause", "isolate", "one way")
-"""Each occurs only if the options allow this kind of fault."""
+"""The possible faults. Each occurs only if the options allow its kind."""
 
 
 class Deaths:
@@ -55,7 +55,8 @@ class Deaths:
             self._await_step(number, step, lambda: self._strike(number, blow, fault), fault.rng.uniform(0.05, 0.2))
 
     def _await_step(self, number: int, step: str, strike: Callable[[], None], interval_ms: float) -> None:
-        """Look again at growing intervals. A transaction that stores no intent is spared."""
+        """Poll at growing intervals until the transaction reaches `step`. A transaction without intents gets no
+        fault."""
         cluster = self._scene.cluster
         if cluster.loop.now_us < self._next_us:
             return

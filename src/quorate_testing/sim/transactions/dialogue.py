@@ -19,7 +19,7 @@ Dialogue = Generator[Sequence[Words] | float, list[Any], T]
 BUCKETS: Final = ("locks", "ledger")
 """Both have `conflicts=none`. The simulated operator changes n of the first."""
 YEAR_S: Final = 365 * 86_400
-"""A lifetime that ends in no run."""
+"""A TTL that outlasts every run."""
 LOST: Final = hiredis.ReplyError("UNKNOWN the connection has ended")
 NOT_DONE: Final = ("UNAVAILABLE", "OVERLOADED", "LATE", "EXECABORT")
 SCRIPT: Final = """
@@ -45,29 +45,29 @@ class Answer(NamedTuple):
 
 
 class Game(Protocol):
-    """Some keys, what clients do to them, and what must hold."""
+    """A scenario: a set of keys, the clients' operations on them, and their invariant."""
 
     keys: list[str]
 
     def opening(self) -> Dialogue[bool]:
-        """Write the first values. True if that was done."""
+        """Write the initial values. Returns True on success."""
 
     def turn(self, rng: SeededRng) -> Dialogue[object]:
-        """One transaction or command."""
+        """Run one transaction or command."""
 
     def audit(self, table: Table) -> Dialogue[bool]:
         """Read all keys, with no writer running, and report to `table`. True if all reads were answered."""
 
 
 class Table:
-    """What all clients share: the time, unique numbers, counts of outcomes, and the violations that they saw."""
+    """The state that all clients share: the time, unique numbers, counts of outcomes, and violations."""
 
     def __init__(self, now_us: Callable[[], int], backup_began_us: int | None = None) -> None:
-        """`backup_began_us`: the keys are those of a restored backup, which was begun then."""
+        """If `backup_began_us` is set, the keys come from a restored backup that began at that time."""
         self.now_us = now_us
         self.backup_began_us = backup_began_us
         self.blackout_us = -1
-        """Of the last blackout that may have taken acknowledged writes of single keys."""
+        """The time of the last blackout that may have lost acknowledged writes of single keys."""
         self.keeps_order = True
         """False if the cluster began below feature level 11, where a pipeline is ordered only within each key."""
         self.numbers = itertools.count(1)
@@ -96,7 +96,7 @@ class Table:
         return [self._answer("pipelined", [words], reply) for words, reply in zip(commands, replies, strict=True)]
 
     def multi(self, commands: Sequence[Words]) -> Dialogue[Answer]:
-        """`FAILED` also if a watched key has changed."""
+        """Run commands in `MULTI`. The outcome is also `FAILED` if a watched key has changed."""
         *_, reply = yield [("MULTI",), *commands, ("EXEC",)]
         if reply is None:
             return self._counted("multi", Answer(FAILED))

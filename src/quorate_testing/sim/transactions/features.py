@@ -7,11 +7,11 @@ from typing import Final
 APPENDS: Final = "appends"
 BANK: Final = "bank"
 PIPELINES: Final = "pipelines"
-"""If no game is named, the seed chooses among all games."""
+"""If no scenario is named, the seed chooses among all of them."""
 BACKUP: Final = "backup"
 CONVERSION: Final = "conversion"
 FORCE: Final = "force"
 CONTENTION: Final = "contention"
-"""Clients hardly pause, and coordinators are struck several times a second. No seed chooses this by itself."""
+"""Clients hardly pause, and coordinators fail several times a second. This runs only if it is named."""
 
 FEATURES: Final = (APPENDS, BANK, PIPELINES, BACKUP, CONVERSION, FORCE, CONTENTION)

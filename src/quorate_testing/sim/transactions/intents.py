@@ -1,4 +1,4 @@
-"""What unfinished transactions have on the disks of a simulated cluster."""
+"""Finds the intents and commit marks of unfinished transactions in a simulated cluster."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ AFTER_COMMIT: Final = "after the commit"
 
 
 def leftovers(cluster: Cluster) -> list[tuple[int, bytes, Pending]]:
-    """(member, storage key, its intent and marks)"""
+    """Return (member, storage key, intent and marks) for each key with an unfinished transaction."""
     found = []
     for number in cluster.present():
         for key, stored in cluster.machines[number].disk.values[Space.DATA].items():
@@ -62,7 +62,8 @@ def _open_at(node: Node) -> list[tuple[bytes, Pending]]:
 
 
 def progress(cluster: Cluster, coordinator: int) -> str:
-    """How far the transactions of `coordinator` have come. A mark does not show whose it is."""
+    """Return the furthest step that a transaction of `coordinator` has reached. A commit mark does not name its
+    owner."""
     pending = [one for _, one in _open(cluster)]
     commit_records = {mark.transaction for one in pending for mark in one.commit_records}
     intents = {one.intent.transaction for one in pending if one.intent and one.intent.coordinator == coordinator}

@@ -30,12 +30,12 @@ from quorate_testing.sim.transactions.intents import leftovers
 L = TypeVar("L", bound=Bursts)
 
 LIMIT_MS: Final = 180_000
-"""Of each wait for a cluster without faults."""
+"""Time limit for each wait on a cluster without faults."""
 VIOLATIONS_MAX: Final = 20
 
 
 class Phases(ABC, Generic[L]):
-    """The parts of one run, put together from its seed."""
+    """The phases of one run, built from its seed."""
 
     def __init__(
         self,

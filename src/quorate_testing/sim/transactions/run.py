@@ -33,7 +33,7 @@ class TransactionSimulation(Phases[Load]):
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
         super().__init__(seed, options, transcript, partial(Load, features=options.features))
         self._has_blackouts = BLACKOUT in options.faults
-        # A backup may hold writes that a blackout takes afterwards.
+        # A backup may hold writes that a later blackout destroys.
         self._backs_up = self._has(BACKUP) and not self._has_blackouts
         self._backups: list[BackupRun] = []
 
@@ -76,7 +76,8 @@ class TransactionSimulation(Phases[Load]):
     def _allow_blackouts(self) -> None:
         self._faults.leave_out(BLACKOUT)
         blackouts, usual = Blackouts(self._faults, self.load.table), self.load.on_transaction
-        for machine in self.cluster.machines.values():  # Some games open with a write of one key, which must stay.
+        # Some scenarios start with a write of one key, which must survive.
+        for machine in self.cluster.machines.values():
             machine.disk.write_back()
 
         def on_transaction(number: int) -> None:
@@ -86,7 +87,7 @@ class TransactionSimulation(Phases[Load]):
         self.load.on_transaction = on_transaction
 
     def _begin_backup(self, name: str) -> None:
-        """With the next transaction, so that some are under way."""
+        """Start a backup with the next transaction, so that some are in progress."""
         scene, usual = self._faults.scene, self._deaths.on_transaction
 
         def begin(number: int) -> None:

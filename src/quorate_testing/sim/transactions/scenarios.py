@@ -1,4 +1,4 @@
-"""The games of a run. A game that is listed several times gets as many more turns."""
+"""Chooses the scenarios of a run. A scenario that is listed several times gets that many more turns."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def _invariants(table: Table) -> list[Game]:
 
 
 def _ordered(table: Table) -> list[Game]:
-    """The games that need `as_redis`."""
+    """Return the scenarios that need `as_redis`."""
     return [Pipelines(table), Jobs(table)]
 
 

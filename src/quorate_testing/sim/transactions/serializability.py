@@ -26,7 +26,7 @@ class Append(NamedTuple):
     key: str
     element: int
     length: int = 0
-    """Of the list afterwards, as the reply gave it; 0 without a reply."""
+    """The list's length after the append, from the reply. 0 if there was no reply."""
 
 
 class Read(NamedTuple):
@@ -64,7 +64,7 @@ class _List:
     writers: dict[int, int] = field(default_factory=dict)
     """Element → the transaction that appended it."""
     reads: list[tuple[int, tuple[int, ...]]] = field(default_factory=list)
-    """(transaction, what it saw of other transactions)"""
+    """For each read, its transaction and the elements that it saw from other transactions."""
 
 
 def anomalies(history: Sequence[Transaction]) -> list[Anomaly]:
@@ -184,7 +184,7 @@ def _cycle(graph: Graph, history: Sequence[Transaction]) -> list[Anomaly]:
 
 
 def _shortest_cycle(graph: Graph, start: int) -> list[int]:
-    """From `start` back to it, through the fewest transactions."""
+    """Return the cycle through `start` that has the fewest transactions."""
     came_from: dict[int, int] = {}
     queue = deque([start])
     while start not in came_from:
