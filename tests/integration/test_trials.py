@@ -17,7 +17,7 @@ import pytest
 
 from quorate.base.ports import Space
 from quorate_testing.sim.base.check_names import Check
-from quorate_testing.trials.__main__ import document_of, main
+from quorate_testing.trials.__main__ import main, report_as_json
 from quorate_testing.trials.cluster import RealCluster
 from quorate_testing.trials.nemesis import NEMESES, Scene, pause
 from quorate_testing.trials.run import Options, Report, run_trial
@@ -69,7 +69,7 @@ def test_a_trial_finds_nothing(trial: str) -> None:
     assert report.registers["linearizable"] > 0
     assert report.registers["unknown"] == 0, "histories are short enough to be judged"
     assert report.folder == ""
-    json.dumps(document_of(report))
+    json.dumps(report_as_json(report))
 
 
 @pytest.mark.slow

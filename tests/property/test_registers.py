@@ -16,13 +16,13 @@ from quorate_testing.sim.registers.history import (
     READ,
     UNDECIDED,
     WRITE,
-    Judgement,
     Kind,
     Operation,
+    RegisterVerdict,
     Value,
 )
 from quorate_testing.sim.registers.search import search
-from quorate_testing.sim.registers.zones import judge_zones
+from quorate_testing.sim.registers.zones import check_zones
 from tests.property.register_twin import atomic_history, brute_force
 from tests.sampling import examples
 
@@ -67,7 +67,7 @@ def verdict(linearizable: bool) -> str:
     return LINEARIZABLE if linearizable else NOT_LINEARIZABLE
 
 
-def explained(judgement: Judgement) -> bool:
+def explained(judgement: RegisterVerdict) -> bool:
     """Check that a negative verdict has an explanation."""
     return judgement.verdict != NOT_LINEARIZABLE or bool(judgement.explanation and judgement.offenders)
 
@@ -76,7 +76,7 @@ def explained(judgement: Judgement) -> bool:
 @given(register_histories())
 def test_zones_and_search_agree_with_the_definition_where_values_are_unique(history: list[Operation]) -> None:
     expected = verdict(brute_force(history))
-    for judgement in (judge_zones(history), search(history)):
+    for judgement in (check_zones(history), search(history)):
         assert judgement.verdict == expected
         assert explained(judgement)
 
@@ -107,7 +107,7 @@ def test_the_search_agrees_with_the_definition_on_nearly_linearizable_histories(
 @given(register_histories())
 def test_the_operations_that_a_zone_reports_contradict_each_other_on_their_own(history: list[Operation]) -> None:
     """The explanation must be sufficient without the rest of the history."""
-    judgement = judge_zones(history)
+    judgement = check_zones(history)
     if judgement.verdict == NOT_LINEARIZABLE:
         shown = [operation for operation in judgement.offenders if operation in history]
         named = {operation.value for operation in shown}
@@ -119,7 +119,7 @@ def test_the_operations_that_a_zone_reports_contradict_each_other_on_their_own(h
 @given(st.integers(0, 1 << 32), st.integers(1, 60), st.integers(0, 60))
 def test_histories_of_an_atomic_register_are_linearizable(seed: int, length: int, spread_us: int) -> None:
     history = atomic_history(random.Random(seed), length, spread_us=spread_us)
-    assert judge_zones(history).verdict == LINEARIZABLE
+    assert check_zones(history).verdict == LINEARIZABLE
     history = atomic_history(random.Random(seed), length, spread_us=spread_us, kinds=(READ, WRITE, CAS), values=4)
     assert search(history).verdict in {LINEARIZABLE, UNDECIDED}
 
@@ -135,4 +135,4 @@ def test_zones_and_search_agree_on_long_histories_with_one_wrong_answer(seed: in
         old = history[wrong]
         history[wrong] = Operation(READ, rng.choice([None, *range(1, 31)]), old.invoked_us, old.completed_us)
     found = search(history).verdict
-    assert found in {judge_zones(history).verdict, UNDECIDED}
+    assert found in {check_zones(history).verdict, UNDECIDED}

@@ -24,7 +24,7 @@ from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import ALIASES, Mutant, hunted, mutants, named, planted
 from quorate_testing.sim.run import run
-from quorate_testing.sim.runner.mutant_search import SEEDS_MAX, Hunt, hunt, hunt_ranges, median_seeds, seen_by
+from quorate_testing.sim.runner.mutant_search import SEEDS_MAX, Hunt, hunt, median_seeds, search_ranges, seen_by
 
 pytestmark = pytest.mark.sources
 
@@ -204,7 +204,7 @@ def test_a_hunt_stops_after_its_seeds_and_reports_its_progress() -> None:
 @pytest.mark.slow
 def test_hunts_use_separate_seeds_and_their_median_counts_failures_to_find() -> None:
     mutant = named("replicas-acknowledge-and-store-nothing")
-    found = hunt_ranges(mutant, 2, seeds_max=5)
+    found = search_ranges(mutant, 2, seeds_max=5)
     assert [one.seed - (one.caught_at or 0) + 1 for one in found] == [1, 100_001]
 
     def after(caught_at: int | None) -> Hunt:

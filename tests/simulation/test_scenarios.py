@@ -248,7 +248,7 @@ def dots_reused_when_killed_in_the_midst_of_a_put(batches: bool = False) -> list
         story.passes(100)
         process = story.cluster.machines[1].process
         assert process is not None
-        process.light_fuse(callbacks, lambda story=story: story.cluster.kill(1))  # type: ignore[misc]
+        process.call_before_callback(callbacks, lambda story=story: story.cluster.kill(1))  # type: ignore[misc]
         story.put(1, b"k", b"killed")
         story.passes(500)
         if not story.cluster.machines[1].up:

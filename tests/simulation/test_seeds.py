@@ -12,7 +12,7 @@ import pytest
 from quorate.dynamo.ring.transition import staged
 from quorate.metadata.placement.joint import JointPlacements
 from quorate_testing.sim.base.check_names import Check
-from quorate_testing.sim.base.fault_kinds import KINDS, OF_REGIONS, ONE_DOWN
+from quorate_testing.sim.base.fault_kinds import KINDS, ONE_DOWN, REGION_KINDS
 from quorate_testing.sim.base.layout import Layout, make_ring
 from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.checks import placement as placement_check
@@ -72,7 +72,7 @@ def test_the_seeds_cover_every_kind_of_fault_and_outcome() -> None:
         add_counts(faults, outcome.faults)
         add_counts(operations, outcome.operations)
         add_counts(reached, outcome.reached)
-    assert set(KINDS) - set(OF_REGIONS) <= set(faults) and "days passed" in faults
+    assert set(KINDS) - set(REGION_KINDS) <= set(faults) and "days passed" in faults
     assert set(reached) >= STATES, STATES - set(reached)
     outcomes = {"get ok", "get unanswered", "list ok", "list unanswered", "lifetime ok", "lifetime unanswered"}
     outcomes |= {"cells read", "cells not read", "cells changed", "cells maybe changed", "cells not changed"}

@@ -89,7 +89,7 @@ def test_keys_are_whole_and_usable_within_two_seconds_whenever_the_coordinator_d
         for callbacks in range(1, 45):
             process = cluster.machines[1].process
             assert process is not None
-            process.light_fuse(callbacks, die)
+            process.call_before_callback(callbacks, die)
             first = _ask(simulation, 1, table.multi([("INCR", key) for key in keys]))
             simulation.wait(lambda: not cluster.machines[1].up, "the coordinator does not die")
             while not (second := _ask(simulation, 2, table.multi([("INCR", key) for key in keys]))).ok:

@@ -26,10 +26,10 @@ def test_latencies_are_read_in_the_order_of_the_regions() -> None:
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
-        ("", "no latency between two regions"),
-        ("eu-us", "no latency between two regions"),
-        ("eu-eu=40", "no latency between two regions"),
-        ("eu-us=10001", "no latency between two regions"),
+        ("", "not a latency between two regions"),
+        ("eu-us", "not a latency between two regions"),
+        ("eu-eu=40", "not a latency between two regions"),
+        ("eu-us=10001", "not a latency between two regions"),
         ("eu-us=40,us-eu=50", "`us-eu` has two latencies"),
         ("eu-us=40,eu-ap=150", "the latency of us-ap is missing"),
     ],

@@ -9,8 +9,8 @@ from quorate.dynamo.versions.record import Sibling, VersionVector
 from quorate.interface.store import Admin
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Ack, History, ReadEntry, WriteEntry
-from quorate_testing.sim.observers.tombstones import Graves
-from quorate_testing.sim.registers.from_history import STRANGE, measure_registers, registers_of
+from quorate_testing.sim.observers.tombstones import CollectedTombstones
+from quorate_testing.sim.registers.from_history import UNKNOWN_EVENT, measure_registers, registers_of
 from quorate_testing.sim.registers.history import LINEARIZABLE, NOT_LINEARIZABLE, READ, UNDECIDED, WRITE
 from quorate_testing.sim.registers.metadata import PLANS, OperatorLog, check_metadata, outcome_of
 from tests.tools.sim_histories import KEY, A, B, observer_of, record, sibling
@@ -63,7 +63,7 @@ class TestOfHistory:
 
     def test_an_event_that_no_write_explains_leaves_the_key_undecided(self) -> None:
         read = get(30, {A: 1}, ONE)
-        assert self.reads(read, writes=(put(2, 10),)) == [STRANGE]
+        assert self.reads(read, writes=(put(2, 10),)) == [UNKNOWN_EVENT]
         assert self.measured(read, writes=[put(2, 10)]) == {LINEARIZABLE: 0, NOT_LINEARIZABLE: 0, UNDECIDED: 1}
 
     def test_good_and_bad_keys_are_counted(self) -> None:
@@ -108,11 +108,13 @@ class TestOfHistory:
 
     def test_other_keys_and_collected_keys_are_not_checked_as_registers(self) -> None:
         history = History([put(1, 0)], [get(30, {A: 1}, ONE)])
-        graves = Graves(horizon_ms=int, now_us=int, replicas=lambda key: (), known=lambda member, key: None)
-        assert registers_of(history, [b"other"], observer_of(*STORED), QUORUM, graves) == {b"other": []}
-        assert list(registers_of(history, [KEY], observer_of(*STORED), QUORUM, graves)) == [KEY]
-        graves.clocks[KEY] = {A: 1}
-        assert registers_of(history, [KEY], observer_of(*STORED), QUORUM, graves) == {}
+        tombstones = CollectedTombstones(
+            horizon_ms=int, now_us=int, replicas=lambda key: (), known=lambda member, key: None
+        )
+        assert registers_of(history, [b"other"], observer_of(*STORED), QUORUM, tombstones) == {b"other": []}
+        assert list(registers_of(history, [KEY], observer_of(*STORED), QUORUM, tombstones)) == [KEY]
+        tombstones.clocks[KEY] = {A: 1}
+        assert registers_of(history, [KEY], observer_of(*STORED), QUORUM, tombstones) == {}
 
 
 DONE = Admin({})

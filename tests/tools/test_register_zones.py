@@ -12,31 +12,31 @@ from quorate_testing.sim.registers.history import (
     READ,
     UNDECIDED,
     WRITE,
-    Judgement,
     Operation,
+    RegisterVerdict,
 )
-from quorate_testing.sim.registers.zones import judge_zones
+from quorate_testing.sim.registers.zones import check_zones
 from tests.tools.register_histories import BAD, GOOD, read, write
 
 
 @pytest.mark.parametrize("history", GOOD.values(), ids=GOOD)
 def test_a_good_history_is_linearizable(history: list[Operation]) -> None:
-    assert judge_zones(history) == Judgement(LINEARIZABLE)
-    assert judge_zones(history[::-1]) == Judgement(LINEARIZABLE), "however it is listed"
+    assert check_zones(history) == RegisterVerdict(LINEARIZABLE)
+    assert check_zones(history[::-1]) == RegisterVerdict(LINEARIZABLE), "however it is listed"
 
 
 @pytest.mark.parametrize("history", BAD.values(), ids=BAD)
 def test_a_bad_history_is_not_linearizable_and_the_offenders_are_named(history: list[Operation]) -> None:
-    judgement = judge_zones(history)
+    judgement = check_zones(history)
     assert judgement.verdict == NOT_LINEARIZABLE
     assert all(repr(operation.value) in judgement.explanation for operation in judgement.offenders)
     assert len(judgement.offenders) >= 1
-    assert judge_zones(history[::-1]).verdict == NOT_LINEARIZABLE
+    assert check_zones(history[::-1]).verdict == NOT_LINEARIZABLE
 
 
 def test_the_explanation_names_the_two_values_and_their_times() -> None:
     history = [write("old", 0, 1), write("new", 2, 3), read("old", 4, 5)]
-    assert judge_zones(history).explanation == (
+    assert check_zones(history).explanation == (
         "'new' must come and go while the other is there: 'new' is in write('new') from 2 to 3 µs;"
         " 'old' is in [write('old') from 0 to 1 µs] and in [read('old') from 4 to 5 µs]"
     )
@@ -46,7 +46,7 @@ def test_the_explanation_names_the_two_values_and_their_times() -> None:
     "odd", [Operation(CAS, 2, 2, 3, expected=1), write(1, 5, 6)], ids=["compare-and-set", "a value written twice"]
 )
 def test_a_history_that_zones_cannot_check_stays_undecided(odd: Operation) -> None:
-    judgement = judge_zones([write(1, 0, 1), odd])
+    judgement = check_zones([write(1, 0, 1), odd])
     assert judgement.verdict == UNDECIDED
     assert odd in judgement.offenders
 
@@ -62,7 +62,7 @@ def test_a_history_that_zones_cannot_check_stays_undecided(odd: Operation) -> No
 )
 def test_an_impossible_operation_is_refused(odd: Operation) -> None:
     with pytest.raises(ValueError, match="µs"):
-        judge_zones([odd])
+        check_zones([odd])
 
 
 def test_a_long_history_is_checked_as_a_whole() -> None:
@@ -70,8 +70,8 @@ def test_a_long_history_is_checked_as_a_whole() -> None:
     history = []
     for number in range(10_000):
         history += [write(number, 10 * number, 10 * number + 1), read(number, 10 * number + 2, 10 * number + 3)]
-    assert judge_zones(history).verdict == LINEARIZABLE
+    assert check_zones(history).verdict == LINEARIZABLE
     history.append(read(4_999, 50_005, 50_006))
-    judgement = judge_zones(history)
+    judgement = check_zones(history)
     assert judgement.verdict == NOT_LINEARIZABLE
     assert {operation.value for operation in judgement.offenders} == {4_999, 5_000}

@@ -109,7 +109,7 @@ def test_two_runs_that_differ_are_compared_event_by_event(monkeypatch: pytest.Mo
         return [("a", "same"), (f"b{hash_seed}", f"after {hash_seed}")]
 
     monkeypatch.setattr(module, "run_batch", batch)
-    monkeypatch.setattr(module, "_events_elsewhere", events)
+    monkeypatch.setattr(module, "_events_in_new_process", events)
     ((outcome, difference),) = run_twice([5], OPTIONS, 1)
     assert difference is not None and difference.first_hash == outcome.trace_hash != difference.second_hash
     assert difference.where == "event 2 is «after 1» and «after 4242»"

@@ -13,10 +13,10 @@ from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.checks.checkers import (
     NOTHING,
     check_failed_never_appears,
-    check_no_attempt_back,
-    check_no_attempt_left,
     check_no_loss,
-    check_nothing_back,
+    check_no_resurrection,
+    check_no_retry_in_final_record,
+    check_no_retry_in_replies,
     check_quorum_reads,
     check_replicas_equal,
 )
@@ -106,22 +106,22 @@ class TestNothingBack:
     WRITES = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={A: 2}, context={A: 1})]
 
     def test_a_replaced_value_that_stays_away_passes(self) -> None:
-        assert check_nothing_back(self.WRITES, SECOND, observer_of(FIRST, SECOND)) == []
+        assert check_no_resurrection(self.WRITES, SECOND, observer_of(FIRST, SECOND)) == []
 
     def test_a_replaced_value_that_returns_is_reported(self) -> None:
         both = record({A: 2}, sibling(A, 1, b"one"), sibling(A, 2, b"two"))
-        assert checks(check_nothing_back(self.WRITES, both, observer_of(FIRST, SECOND))) == [Check.RESURRECTION]
+        assert checks(check_no_resurrection(self.WRITES, both, observer_of(FIRST, SECOND))) == [Check.RESURRECTION]
 
     def test_a_write_of_unknown_outcome_promises_nothing(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, unknown=True, context={A: 1})]
-        assert check_nothing_back(writes, FIRST, observer_of(FIRST, SECOND)) == []
+        assert check_no_resurrection(writes, FIRST, observer_of(FIRST, SECOND)) == []
 
     def test_a_put_replaces_the_other_attempts_of_the_writes_that_it_has_read(self) -> None:
         first, retry = [sibling(actor, 1, b"one", operation=7) for actor in (A, B)]
         writes = [write(b"one", operation=7), write(b"two", number=1, context={A: 1}, shown=[first])]
 
         def judged(*shown: Sibling) -> list[str]:
-            return checks(check_no_attempt_back(History(writes, [ReadEntry(KEY, 2, 20, 25, {}, list(shown))])))
+            return checks(check_no_retry_in_replies(History(writes, [ReadEntry(KEY, 2, 20, 25, {}, list(shown))])))
 
         assert judged(retry, sibling(A, 2, b"two")) == [Check.RESURRECTION]
         assert judged(retry) == judged(sibling(B, 1, b"other", operation=8), sibling(A, 2, b"two")) == []
@@ -133,7 +133,7 @@ class TestNothingBack:
         last = write(b"three", number=2, acked={A: 3}, shown=[second])
         for shown, expected in ([first], [Check.RESURRECTION]), ([], []):
             writes = [write(b"two", number=1, acked={A: 2}, shown=shown), last]
-            assert checks(check_no_attempt_left(writes, final)) == expected
+            assert checks(check_no_retry_in_final_record(writes, final)) == expected
 
 
 class TestReplicasEqual:

@@ -139,10 +139,14 @@ def test_a_transcript_does_not_change_the_run_and_marks_where_a_check_failed() -
 def test_the_smallest_failing_run_is_shown_with_its_command() -> None:
     result = invoke("--seed", "3", "--shrink", "--jobs", "1", "--mutant", "acknowledge-one-replica-early", *QUICK)
     assert result.return_value == 1
-    assert "1 clients, 1 + 0 keys" in result.output and LEGEND in result.output and f"{MARK} write-quorum: " in result.output
+    assert (
+        "1 clients, 1 + 0 keys" in result.output
+        and LEGEND in result.output
+        and f"{MARK} write-quorum: " in result.output
+    )
     assert "--mutant acknowledge-one-replica-early --faults 'none'" in result.output.splitlines()[-1]
     passing = invoke("--seed", "3", "--shrink", "--jobs", "1", *QUICK)
-    assert passing.return_value == 0 and "nothing to make smaller" in passing.output
+    assert passing.return_value == 0 and "nothing to shrink" in passing.output
 
 
 @pytest.mark.extended
@@ -216,7 +220,7 @@ def test_an_interrupt_ends_a_batch_with_a_summary_of_the_finished_runs(tmp_path:
         (["--runs", "2", "--trace"], "--trace prints the transcript of one run"),
         (["--shrink"], "name it with --seed"),
         (["--about", "carts:key1"], "add --trace"),
-        (["--trace", "--twice"], "print for a person"),
+        (["--trace", "--twice"], "print text"),
         (["--trace", "--only", "faults,noise"], "unknown subject 'noise'"),
         (["--skip", "f9-f1"], "empty range"),
         (["--mutant", "no-such"], "unknown mutant 'no-such'"),

@@ -8,7 +8,7 @@ from quorate.dynamo.versions.record import EXPIRY_CHANGED, Record, Sibling
 from quorate.dynamo.versions.version_vectors import BLOCK
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import History, LifetimeEntry
-from quorate_testing.sim.checks.checkers import check_nothing_written_again
+from quorate_testing.sim.checks.checkers import check_no_value_rewritten
 from quorate_testing.sim.storage.ttl_client import check_lifetimes
 from tests.tools.sim_histories import FIRST, KEY, A, checks, observer_of, record, sibling, write
 
@@ -58,8 +58,8 @@ def later(*counters: int) -> list[Record]:
 
 def test_a_value_has_no_more_ttl_versions_than_clients_requested() -> None:
     once = [write(b"one", acked={A: 1})]
-    assert check_nothing_written_again(once, observer_of(FIRST, AGAIN)) == [], "a put may have a second round"
-    assert check_nothing_written_again(once, observer_of(*later(1, 2, 3))) == [], "with numbers of its own"
+    assert check_no_value_rewritten(once, observer_of(FIRST, AGAIN)) == [], "a put may have a second round"
+    assert check_no_value_rewritten(once, observer_of(*later(1, 2, 3))) == [], "with numbers of its own"
     observer = observer_of(*later(1, 1 + BLOCK, 1 + 2 * BLOCK))
-    assert checks(check_nothing_written_again(once, observer)) == [Check.RESURRECTION]
-    assert check_nothing_written_again([write(b"one", acked={A: 1}, unknown=True)], observer) == []
+    assert checks(check_no_value_rewritten(once, observer)) == [Check.RESURRECTION]
+    assert check_no_value_rewritten([write(b"one", acked={A: 1}, unknown=True)], observer) == []

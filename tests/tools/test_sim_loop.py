@@ -79,7 +79,7 @@ def test_a_fuse_burns_between_two_turns_of_one_moment() -> None:
     ran: list[str] = []
     for name in ("a", "b", "c"):
         process.call_soon(lambda name=name: ran.append(name))  # type: ignore[misc]
-    process.light_fuse(2, process.kill)
+    process.call_before_callback(2, process.kill)
     loop.run_until(0)
     assert ran == ["a"]
 
@@ -90,7 +90,7 @@ def test_a_fuse_that_spares_the_process_keeps_its_callbacks_in_order() -> None:
     ran: list[str] = []
     process.call_soon(lambda: ran.append("a"))
     process.call_soon(lambda: ran.append("b"))
-    process.light_fuse(1, lambda: ran.append("bang"))
+    process.call_before_callback(1, lambda: ran.append("bang"))
     loop.run_until(0)
     assert ran == ["bang", "a", "b"]
 

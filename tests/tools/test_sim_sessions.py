@@ -14,7 +14,7 @@ from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import Ack, History, ReadEntry, Source, Violation, WriteEntry, covers
 from quorate_testing.sim.checks.sessions import GUARANTEES, SessionFindings, check_sessions
 from quorate_testing.sim.observers.observer import Observer
-from quorate_testing.sim.observers.tombstones import Graves
+from quorate_testing.sim.observers.tombstones import CollectedTombstones
 from tests.tools.sim_histories import KEY, A, B, observer_of, record, sibling
 
 N = 3
@@ -55,13 +55,13 @@ def judge(
     losses_us: list[int] | None = None,
     unsynced_losses_us: list[int] | None = None,
     key_losses_us: dict[bytes, list[int]] | None = None,
-    graves: Graves | None = None,
+    tombstones: CollectedTombstones | None = None,
 ) -> SessionFindings:
     history = History(writes, reads)
     history.losses_us = losses_us or []
     history.unsynced_losses_us = unsynced_losses_us or []
     history.key_losses_us = key_losses_us or {}
-    return check_sessions(history, observer_of(*stored), N, graves, quorum_min, finals)
+    return check_sessions(history, observer_of(*stored), N, tombstones, quorum_min, finals)
 
 
 def found(findings: SessionFindings) -> list[str]:
@@ -82,11 +82,13 @@ CASES_WITHOUT_A_QUORUM = [
 ]
 
 
-def collected(at_us: int, clock: VersionVector) -> Graves:
+def collected(at_us: int, clock: VersionVector) -> CollectedTombstones:
     """At this time the record of the key, which knew `clock`, was removed for good."""
-    graves = Graves(horizon_ms=int, now_us=int, replicas=lambda key: (), known=lambda member, key: None)
-    graves.removals[KEY] = [(at_us, clock)]
-    return graves
+    tombstones = CollectedTombstones(
+        horizon_ms=int, now_us=int, replicas=lambda key: (), known=lambda member, key: None
+    )
+    tombstones.removals[KEY] = [(at_us, clock)]
+    return tombstones
 
 
 class TestReadYourWrites:
@@ -139,9 +141,9 @@ class TestReadYourWrites:
         assert found(judge([put(b"one", 10, {A: 1, B: 1}, operation=7)], [read(30, {B: 1})], twice)) == []
 
     def test_a_collected_write_need_not_be_seen(self) -> None:
-        assert found(self.judge({}, graves=collected(25, {A: 1}))) == []
-        assert found(self.judge({}, graves=collected(36, {A: 1}))) == [Check.READ_YOUR_WRITES], "not yet"
-        assert found(self.judge({}, graves=collected(25, {B: 1}))) == [Check.READ_YOUR_WRITES], "another event"
+        assert found(self.judge({}, tombstones=collected(25, {A: 1}))) == []
+        assert found(self.judge({}, tombstones=collected(36, {A: 1}))) == [Check.READ_YOUR_WRITES], "not yet"
+        assert found(self.judge({}, tombstones=collected(25, {B: 1}))) == [Check.READ_YOUR_WRITES], "another event"
 
     def test_losses_of_one_key_and_of_all_count_together(self) -> None:
         assert found(self.judge({}, losses_us=[20], key_losses_us={KEY: [3]})) == []
@@ -188,8 +190,8 @@ class TestMonotonicReads:
         assert found(judge(writes, [read(20, {A: 2}), read(40, {})], ONE, second)) == [Check.MONOTONIC_READS]
 
     def test_a_collected_write_need_not_be_seen(self) -> None:
-        assert self.judge({A: 1}, {}, graves=collected(30, {A: 1})) == []
-        assert self.judge({A: 1}, {}, graves=collected(50, {A: 1})) == [Check.MONOTONIC_READS]
+        assert self.judge({A: 1}, {}, tombstones=collected(30, {A: 1})) == []
+        assert self.judge({A: 1}, {}, tombstones=collected(50, {A: 1})) == [Check.MONOTONIC_READS]
 
     def test_losses_before_the_first_read_began_excuse_nothing(self) -> None:
         assert self.judge({A: 1}, {}, unsynced_losses_us=[19]) == [Check.MONOTONIC_READS]

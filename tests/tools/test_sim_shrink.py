@@ -12,7 +12,7 @@ from quorate.base.errors import CallerError
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.base.options import Outcome, SimOptions
-from quorate_testing.sim.runner.replay import names_of, ranges_of
+from quorate_testing.sim.runner.replay import format_fault_ranges, parse_fault_ranges
 from quorate_testing.sim.runner.shrink import RUNS_MAX, SECONDS_MIN, Shrinker
 
 BUG = Violation(Check.LOST_WRITE, "a write is lost")
@@ -91,16 +91,16 @@ def test_a_run_that_passes_cannot_be_made_smaller() -> None:
 
 @given(st.sets(st.builds("{}{}".format, st.sampled_from(["f", "m", "d", "j"]), st.integers(0, 30))))
 def test_ranges_of_names_are_read_back(names: set[str]) -> None:
-    text = ranges_of(names)
-    assert set(names_of(text)) == names
+    text = format_fault_ranges(names)
+    assert set(parse_fault_ranges(text)) == names
     assert len(names) < 2 or text.count(",") < len(names)
 
 
 @pytest.mark.extended
 def test_ranges_are_short_and_wrong_ones_are_refused() -> None:
-    assert ranges_of(["f1", "f3", "f2", "m2", "f7"]) == "f1-f3,f7,m2"
-    assert names_of("f1-3, m2,,odd") == ("f1", "f2", "f3", "m2", "odd")
+    assert format_fault_ranges(["f1", "f3", "f2", "m2", "f7"]) == "f1-f3,f7,m2"
+    assert parse_fault_ranges("f1-3, m2,,odd") == ("f1", "f2", "f3", "m2", "odd")
     with pytest.raises(CallerError, match="empty range"):
-        names_of("f9-f1")
+        parse_fault_ranges("f9-f1")
     with pytest.raises(CallerError, match="more than"):
-        names_of("f0-f999999")
+        parse_fault_ranges("f0-f999999")

@@ -7,9 +7,9 @@ from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling, Ve
 from quorate.storage.envelope import digest_of, pack
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import Ack, History, ListEntry, ReadEntry, Violation, WriteEntry
-from quorate_testing.sim.checks.checkers import check_answers, check_listings, check_no_loss, check_quorum_reads
+from quorate_testing.sim.checks.checkers import check_listings, check_no_loss, check_quorum_reads, check_replies
 from quorate_testing.sim.observers.observer import Observer
-from quorate_testing.sim.observers.tombstones import Graves, dead_since_ms
+from quorate_testing.sim.observers.tombstones import CollectedTombstones, dead_since_ms
 
 KEY = b"\x00\x01\x05cartsk"
 A, B = 1 << 48 | 7, 2 << 48 | 9
@@ -32,7 +32,7 @@ class World:
     def __init__(self, horizon_ms: int = 100) -> None:
         self.known: dict[int, VersionVector | None] = {1: {A: 2}, 2: {A: 2}, 3: {A: 2}}
         self.now_us = 1_000
-        self.graves = Graves(
+        self.tombstones = CollectedTombstones(
             horizon_ms=lambda: horizon_ms,
             now_us=lambda: self.now_us,
             replicas=lambda key: (1, 2, 3),
@@ -40,10 +40,10 @@ class World:
         )
 
     def remove(self, member: int, record: Record = DELETED, left: Record | None = None) -> list[str]:
-        self.graves.shrunk(member, KEY, record, left)
+        self.tombstones.shrunk(member, KEY, record, left)
         if left is None:
             self.known[member] = {}
-        return [violation.check for violation in self.graves.violations]
+        return [violation.check for violation in self.tombstones.violations]
 
 
 def test_dead_siblings_and_their_time_of_death_are_identified() -> None:
@@ -56,7 +56,7 @@ def test_identical_replicas_may_remove_a_tombstone_one_after_the_other() -> None
     world = World()
     for member in (2, 1, 3, 2):
         assert world.remove(member) == []
-    assert world.graves.collected == 4
+    assert world.tombstones.collected == 4
 
 
 def test_an_outdated_replica_forbids_a_removal() -> None:
@@ -89,23 +89,23 @@ def test_a_dead_sibling_may_leave_a_record_without_any_proof() -> None:
     world.known[2] = {}
     both = Record({A: 2, B: 1}, [tombstone(A, 2, 20), value(B, 1, b"y")])
     assert world.remove(1, both, Record(both.clock, both.siblings[1:])) == []
-    assert world.graves.clocks == {}, "the clock is still there to tell"
+    assert world.tombstones.clocks == {}, "the clock is still there to tell"
     assert world.remove(1, both, Record(both.clock, both.siblings[:1])) == [Check.TOMBSTONES], "that one lives"
 
 
 def test_a_value_replaced_by_a_collected_one_must_not_return() -> None:
     world = World()
     world.remove(1)
-    world.graves.stored(1, KEY, DELETED)
-    world.graves.stored(1, KEY, Record({B: 1}, [value(B, 1, b"new")]))
-    assert world.graves.violations == [], "the tombstone itself, and new values, may be stored"
-    world.graves.stored(3, KEY, Record({A: 1}, [value(A, 1, b"old")]))
-    assert [violation.check for violation in world.graves.violations] == [Check.RESURRECTION]
+    world.tombstones.stored(1, KEY, DELETED)
+    world.tombstones.stored(1, KEY, Record({B: 1}, [value(B, 1, b"new")]))
+    assert world.tombstones.violations == [], "the tombstone itself, and new values, may be stored"
+    world.tombstones.stored(3, KEY, Record({A: 1}, [value(A, 1, b"old")]))
+    assert [violation.check for violation in world.tombstones.violations] == [Check.RESURRECTION]
 
 
-def observed(*records: Record | None, graves: Graves | None = None) -> Observer:
+def observed(*records: Record | None, tombstones: CollectedTombstones | None = None) -> Observer:
     observer = Observer()
-    observer.graves = graves
+    observer.tombstones = tombstones
     observe = observer.of_member(1)
     old: bytes | None = None
     for record in records:
@@ -121,23 +121,23 @@ def test_the_observer_distinguishes_a_collection_from_a_write() -> None:
     world = World()
     both = Record({A: 2, B: 1}, [tombstone(A, 2, 20), value(B, 1, b"yes, and much longer than what follows")])
     replaced = Record({A: 2, B: 2}, [value(B, 2, b"z")])
-    observed(both, replaced, graves=world.graves)
-    assert world.graves.collected == 0, "the clock has grown: a write replaced them"
-    observed(both, Record(both.clock, both.siblings[1:]), DELETED, None, graves=world.graves)
-    assert world.graves.collected == 2
+    observed(both, replaced, tombstones=world.tombstones)
+    assert world.tombstones.collected == 0, "the clock has grown: a write replaced them"
+    observed(both, Record(both.clock, both.siblings[1:]), DELETED, None, tombstones=world.tombstones)
+    assert world.tombstones.collected == 2
 
 
 def test_the_observer_treats_a_damaged_record_as_missing() -> None:
     world = World()
     observer = Observer()
-    observer.graves = world.graves
+    observer.tombstones = world.tombstones
     observe = observer.of_member(1)
     stored = pack(digest_of(KEY, encode_record(DELETED)), 0, encode_record(DELETED))
     observe(Space.DATA, KEY, None, stored)
     damaged = stored[:-1] + bytes([stored[-1] ^ 1])
     observe(Space.DATA, KEY, damaged, None)
     observe(Space.DATA, KEY, damaged, stored)
-    assert world.graves.collected == 0 and observer.violations == []
+    assert world.tombstones.collected == 0 and observer.violations == []
 
 
 def delete(*, context: VersionVector | None, acked: VersionVector, number: int = 1) -> WriteEntry:
@@ -159,21 +159,21 @@ def checks(violations: list[Violation]) -> list[str]:
 
 def test_a_collected_value_does_not_count_as_lost() -> None:
     world = World()
-    observer = observed(FIRST, DELETED, None, graves=world.graves)
+    observer = observed(FIRST, DELETED, None, tombstones=world.tombstones)
     writes = [put(b"one", {A: 1}), delete(context={A: 1}, acked={A: 2})]
     assert checks(check_no_loss(writes, NOTHING, observer, False)) == [Check.LOST_WRITE, Check.LOST_WRITE]
-    assert check_no_loss(writes, world.graves.with_collected(KEY, NOTHING), observer, False) == []
+    assert check_no_loss(writes, world.tombstones.with_collected(KEY, NOTHING), observer, False) == []
     other = [put(b"one", {A: 1})]
-    whole = world.graves.with_collected(KEY, NOTHING)
+    whole = world.tombstones.with_collected(KEY, NOTHING)
     assert checks(check_no_loss(other, whole, observer, False)) == [Check.LOST_WRITE], "nobody replaced it"
 
 
 def test_a_read_need_not_include_values_collected_before_it_ended() -> None:
     world = World()
-    observer = observed(FIRST, DELETED, None, graves=world.graves)
+    observer = observed(FIRST, DELETED, None, tombstones=world.tombstones)
     for ended_us, expected in ((1_500, []), (900, [Check.STALE_READ])):
         history = History([delete(context={A: 1}, acked={A: 2})], [ReadEntry(KEY, 2, 100, ended_us, {}, [])])
-        assert checks(check_quorum_reads(history, observer, 3, world.graves)) == expected
+        assert checks(check_quorum_reads(history, observer, 3, world.tombstones)) == expected
 
 
 def test_a_damaged_copy_excuses_reads_of_its_key_only() -> None:
@@ -186,7 +186,7 @@ def test_a_damaged_copy_excuses_reads_of_its_key_only() -> None:
 class TestAnswers:
     def judge(self, read: ReadEntry, *writes: WriteEntry) -> list[str]:
         observer = observed(FIRST, DELETED)
-        return checks(check_answers(History(list(writes), [read]), {KEY: writes}, observer))
+        return checks(check_replies(History(list(writes), [read]), {KEY: writes}, observer))
 
     def test_returning_an_expired_value_is_reported(self) -> None:
         expiring = [value(A, 1, b"one", expiry_ms=50)]

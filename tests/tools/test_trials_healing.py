@@ -23,7 +23,7 @@ def repair(monkeypatch: pytest.MonkeyPatch, *peers: dict[str, str]) -> int:
         peer = left.pop(0)
         return {"damaged": 0, "received": 1, "sent": 0, "complete": peer["state"] == "done", "peers": {"n2": peer}}
 
-    monkeypatch.setattr(healing, "_pass", one_pass)
+    monkeypatch.setattr(healing, "_repair_pass", one_pass)
     monkeypatch.setattr(healing, "STATUS_INTERVAL_S", 0)
     return asyncio.run(healing.repair(Node(), ""))
 

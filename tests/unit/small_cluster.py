@@ -257,7 +257,7 @@ class SmallCluster:
             if guest in self.wires[host].departed:
                 self._severed |= {(one, other), (other, one)}
                 name = self.own[guest].name
-                self.nodes[guest].on_removed(f"{self.own[host].name} says that {name} is no member any more")
+                self.nodes[guest].on_removed(f"{self.own[host].name} says that {name} is no longer a member")
                 return
         if not (self.wires[one].admits(other) and self.wires[other].admits(one)):
             self._severed |= {(one, other), (other, one)}

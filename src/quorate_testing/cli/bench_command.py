@@ -47,7 +47,7 @@ class BenchGroup(click.Group):
         return self.commands["run"].make_context(info_name, args, parent, **extra)
 
 
-def _some_of(*choices: str) -> Callable[[click.Context, click.Parameter, str], list[str]]:
+def _comma_separated(*choices: str) -> Callable[[click.Context, click.Parameter, str], list[str]]:
     """A callback that splits an option's value at its commas."""
 
     def split(_context: click.Context, _parameter: click.Parameter, text: str) -> list[str]:
@@ -81,7 +81,7 @@ def _number(
     metavar="NAME,…",
     default="put,get",
     show_default=True,
-    callback=_some_of(*PLAIN, *YCSB),
+    callback=_comma_separated(*PLAIN, *YCSB),
     help="What to measure, in this order: put, get or mixed, or YCSB's workloads a to f.",
 )
 @_number("--reads", "PERCENT", click.FloatRange(0, 100), 50, "Share of gets in the workload mixed.")
@@ -128,7 +128,7 @@ def _number(
     metavar="NAME,…",
     default="load,run",
     show_default=True,
-    callback=_some_of("load", "run"),
+    callback=_comma_separated("load", "run"),
     help="YCSB: load inserts the keys, and run uses keys that are there.",
 )
 @_number("--fields", "N", click.IntRange(1, 1000), 10, "YCSB: fields of each value, unless --value-bytes is given.")
@@ -166,7 +166,7 @@ def run_command(cluster: tuple[str, str | None], as_json: bool, output: Path | N
         options["windows"] = OUTPUT_WINDOW_S
     target = Cluster(*cluster, options["timeout_ms"], bucket_bytes(options["bucket"]), tls_context())
     properties = bucket_properties(target, options["conflicts"]) if output or options["conflicts"] else {}
-    file = ResultsFile(output, _for_the_file(options, given), properties) if output else None
+    file = ResultsFile(output, _options_for_result_file(options, given), properties) if output else None
     load = Load(
         **{
             name: options[name]
@@ -204,7 +204,7 @@ def _refuse_contradictions(options: dict[str, Any], given: set[str], is_ycsb: bo
             raise click.UsageError(f"--processes {processes} needs --{name} {processes} or more")
 
 
-def _for_the_file(options: dict[str, Any], given: set[str]) -> dict[str, Any]:
+def _options_for_result_file(options: dict[str, Any], given: set[str]) -> dict[str, Any]:
     """The options with null where files of the first release have it, so that equal runs compare as equal."""
     unused = {"phases", "reads", "distribution"} - given | ({"concurrency"} if options["rate"] else set())
     return options | dict.fromkeys(unused)

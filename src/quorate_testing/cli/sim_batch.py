@@ -31,7 +31,7 @@ from quorate_testing.sim.runner.summary import Count, Summary, versions
 SEEDS_SHOWN = 10
 """The summary lists at most this many idle seeds."""
 
-Judged = Iterator[tuple[Outcome, Difference | None]]
+CheckedRuns = Iterator[tuple[Outcome, Difference | None]]
 
 
 def simulate(
@@ -44,10 +44,10 @@ def simulate(
     summary = Summary(first_seed=first, seeds=runs, options=options, versions=own, twice=twice)
     if runs > 1:
         click.echo(f"seeds {first} to {first + runs - 1}, {options.seconds:g} virtual seconds each", err=True)
-    judged = run_twice(seeds, options, jobs) if twice else _once(seeds, options, min(jobs, runs))
+    judged = run_twice(seeds, options, jobs) if twice else _run_once(seeds, options, min(jobs, runs))
     try:
         with closing(judged):  # type: ignore[type-var]
-            _follow(judged, summary, as_json)
+            _print_outcomes(judged, summary, as_json)
     except KeyboardInterrupt:
         summary.interrupted = True
     summary.elapsed_s = round(time.monotonic() - started_s, 3)
@@ -55,19 +55,19 @@ def simulate(
         report.parent.mkdir(parents=True, exist_ok=True)
         report.write_bytes(msgspec.json.format(msgspec.json.encode(summary), indent=1) + b"\n")
     if as_json:
-        click.echo(json.dumps(_sum_line(summary)))
+        click.echo(json.dumps(_summary_line(summary)))
     else:
         _show(summary)
     return INTERRUPTED if summary.interrupted else OK if summary.ok else ERROR
 
 
-def _once(seeds: range, options: SimOptions, jobs: int) -> Judged:
+def _run_once(seeds: range, options: SimOptions, jobs: int) -> CheckedRuns:
     with closing(run_batch(seeds, options, jobs)) as outcomes:  # type: ignore[type-var]
         for outcome in outcomes:
             yield outcome, None
 
 
-def _follow(judged: Judged, summary: Summary, as_json: bool) -> None:
+def _print_outcomes(judged: CheckedRuns, summary: Summary, as_json: bool) -> None:
     """Show each outcome as it comes."""
     columns = (TextColumn("simulating"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn(), TimeRemainingColumn())
     console = Console(stderr=True)
@@ -96,7 +96,7 @@ def _show_difference(difference: Difference) -> None:
     click.echo(f"  {difference.where}")
 
 
-def _sum_line(summary: Summary) -> dict[str, object]:
+def _summary_line(summary: Summary) -> dict[str, object]:
     """The last line of `--json`: sums, and the seeds that failed."""
     return {
         "first_seed": summary.first_seed,
@@ -141,7 +141,7 @@ def _show(summary: Summary) -> None:
             click.echo(f"{name}: {told or 'none'}")
     if summary.pairs:
         _show_pairs(summary)
-    _show_doubts(summary)
+    _show_warnings(summary)
     _show_verdict(summary)
 
 
@@ -159,12 +159,14 @@ def _show_pairs(summary: Summary) -> None:
     click.echo(f"{len(counts)} of {math.comb(len(FEATURES), 2)} pairs met")
 
 
-def _show_doubts(summary: Summary) -> None:
+def _show_warnings(summary: Summary) -> None:
     """Warn about idle runs and unreached states, which make a passing batch weaker evidence."""
     for idle in summary.idle[:SEEDS_SHOWN]:
         click.secho(f"seed {idle.seed} shows nothing: {idle.reason}", fg="yellow")
     if summary.idle_runs > SEEDS_SHOWN:
-        click.secho(f"… and {summary.idle_runs - SEEDS_SHOWN} more runs that show nothing", fg="yellow")
+        click.secho(
+            f"… and {summary.idle_runs - SEEDS_SHOWN} more runs that did too little to prove anything", fg="yellow"
+        )
     if summary.unreached:
         what = "; ".join(summary.unreached)
         click.secho(f"not reached in {summary.runs} runs ({LONG_BATCH_RUNS} should do): {what}", fg="red")

@@ -19,13 +19,13 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.cli.common.options import Duration
 from quorate.cli.output.tables import show_table
 from quorate_testing.cli.sim_batch import simulate
-from quorate_testing.cli.sim_single_run import shrink_and_tell, tell
+from quorate_testing.cli.sim_single_run import shrink_and_print, tell
 from quorate_testing.sim.base.check_names import check_name
 from quorate_testing.sim.base.fault_kinds import ALL_KINDS, KINDS, SETS
 from quorate_testing.sim.base.options import ELEMENT_CLIENTS_MAX, SimOptions
 from quorate_testing.sim.mixed import features as mixed
 from quorate_testing.sim.mutants.registry import ALIASES, mutants
-from quorate_testing.sim.runner.replay import names_of
+from quorate_testing.sim.runner.replay import parse_fault_ranges
 from quorate_testing.sim.runner.shrink import RUNS_MAX as SHRINK_RUNS_DEFAULT
 from quorate_testing.sim.runner.transcript import SUBJECTS
 from quorate_testing.sim.transactions import features as transactions
@@ -65,7 +65,7 @@ def _subjects(_context: click.Context, _parameter: click.Parameter, text: str | 
 
 def _fault_names(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
     try:
-        return names_of(text or "")
+        return parse_fault_ranges(text or "")
     except CallerError as error:
         raise click.BadParameter(str(error)) from error
 
@@ -110,17 +110,31 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
 @click.option("--seed", type=click.IntRange(0), help="First seed; drawn at random if left out.")
 @click.option("--runs", type=click.IntRange(1, RUNS_MAX), default=1, show_default=True, help="How many seeds.")
 @click.option(
-    "--seconds", type=Duration(click.FloatRange(1, 86_400)), default=60.0, show_default=True, help="Virtual, per run."
+    "--seconds",
+    type=Duration(click.FloatRange(1, 86_400)),
+    default=60.0,
+    show_default=True,
+    help="Virtual duration of each run.",
 )
 @click.option("--nodes", type=click.IntRange(1, 50), help="By default each seed chooses.")
 @click.option("--regions", type=click.IntRange(1, 3), help="By default each seed chooses.")
 @click.option("--clients", type=click.IntRange(1, 100), help="By default each seed chooses.")
-@click.option("--cell-clients", type=click.IntRange(1, ELEMENT_CLIENTS_MAX), help="More, for counters and sets.")
 @click.option(
-    "--register-clients", type=click.IntRange(0, 100), default=0, help="More, for a bucket without conflicts."
+    "--cell-clients", type=click.IntRange(1, ELEMENT_CLIENTS_MAX), help="Extra clients that use counters and sets."
 )
-@click.option("--keys", type=click.IntRange(1, 1000), default=5, show_default=True, help="In each of three buckets.")
-@click.option("--cold-keys", type=click.IntRange(0, 10_000), default=40, show_default=True, help="Seldom used ones.")
+@click.option(
+    "--register-clients", type=click.IntRange(0, 100), default=0, help="Extra clients that use a conflicts=none bucket."
+)
+@click.option(
+    "--keys", type=click.IntRange(1, 1000), default=5, show_default=True, help="Hot keys in each of three buckets."
+)
+@click.option(
+    "--cold-keys",
+    type=click.IntRange(0, 10_000),
+    default=40,
+    show_default=True,
+    help="Rarely used keys in each bucket.",
+)
 @click.option("--durability", type=click.Choice(["os", "fsync"]), help="By default each seed chooses.")
 @click.option(
     "--faults",
@@ -129,17 +143,26 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
     help="Kinds that may occur, or 'none'. 'hosts' stands for 'blackout', 'reboot two', 'slow host' and 'lost host'. "
     "'default' is all but these, 'bad block' and 'failover'.",
 )
-@click.option("--skip", callback=_fault_names, metavar="F1-F9,M2", help="Single faults that are not to happen.")
+@click.option(
+    "--skip", callback=_fault_names, metavar="F1-F9,M2", help="Skip these faults, by their names in the transcript."
+)
 @click.option("--mutant", callback=_mutant, default="", metavar="NAME", help="Plant this bug, which a check must find.")
-@click.option("--mutants", is_flag=True, is_eager=True, expose_value=False, callback=_list_mutants, help="List them.")
+@click.option(
+    "--mutants",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_list_mutants,
+    help="List the bugs that --mutant can plant.",
+)
 @click.option("--jobs", type=click.IntRange(1, 256), default=os.cpu_count() or 1, show_default="one per core")
-@click.option("--twice", is_flag=True, help="Run each seed in two processes, and compare all that happened.")
+@click.option("--twice", is_flag=True, help="Run each seed in two processes, and compare the two runs.")
 @click.option("--trace", is_flag=True, help="Print a transcript of every event (one run only).")
-@click.option("--about", metavar="KEY", default="", help="Of the transcript, what concerns this key (BUCKET:KEY).")
-@click.option("--only", callback=_subjects, metavar="A,B,…", help=f"Of the transcript, these: {', '.join(SUBJECTS)}.")
-@click.option("--shrink", is_flag=True, help="Find a smaller run that fails as this seed does, and tell its end.")
+@click.option("--about", metavar="KEY", default="", help="Limit the transcript to this key (BUCKET:KEY).")
+@click.option("--only", callback=_subjects, metavar="A,B,…", help=f"Limit the transcript to: {', '.join(SUBJECTS)}.")
+@click.option("--shrink", is_flag=True, help="Find a smaller run that fails the same check, and print its end.")
 @click.option("--shrink-runs", type=click.IntRange(1, 100_000), default=SHRINK_RUNS_DEFAULT, show_default=True)
-@click.option("--json", "as_json", is_flag=True, help="One JSON line per run, and one for the sum.")
+@click.option("--json", "as_json", is_flag=True, help="One JSON line per run, and one for the summary.")
 @click.option("--report", type=click.Path(dir_okay=False, path_type=Path), help="Write one JSON document here.")
 def sim_command(
     seed: int | None,
@@ -175,7 +198,7 @@ def sim_command(
     if options.mutant:
         run_upon_sources()  # A planted bug replaces functions, which is impossible in compiled modules.
     if shrink:
-        return shrink_and_tell(first, options, jobs, shrink_runs, about, only)
+        return shrink_and_print(first, options, jobs, shrink_runs, about, only)
     if trace:
         return tell(first, options, about, only)
     return simulate(first, runs, options, jobs, twice=twice, as_json=as_json, report=report)
@@ -199,4 +222,4 @@ def _check_modes(
     if restricted and not (trace or shrink):
         raise click.UsageError("--about and --only restrict a transcript; add --trace")
     if (trace or shrink) and (twice or as_json or report is not None):
-        raise click.UsageError("--trace and --shrink print for a person; leave --twice, --json and --report out")
+        raise click.UsageError("--trace and --shrink print text; leave --twice, --json and --report out")

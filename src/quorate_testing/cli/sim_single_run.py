@@ -46,23 +46,25 @@ def tell(seed: int, options: SimOptions, about: str, only: tuple[str, ...]) -> i
     return OK if outcome.ok else ERROR
 
 
-def shrink_and_tell(seed: int, options: SimOptions, jobs: int, runs_max: int, about: str, only: tuple[str, ...]) -> int:
+def shrink_and_print(
+    seed: int, options: SimOptions, jobs: int, runs_max: int, about: str, only: tuple[str, ...]
+) -> int:
     """Find the smallest run that fails the same check, and print its end. Returns the exit code."""
     outcome = run(seed, options)
     if outcome.ok:
-        click.echo(f"seed {seed} passes; there is nothing to make smaller", err=True)
+        click.echo(f"seed {seed} passes; there is nothing to shrink", err=True)
         return OK
     show_outcome(outcome, options)
-    shrunk = _search(outcome, options, jobs, runs_max)
+    shrunk = _shrink_with_progress(outcome, options, jobs, runs_max)
     smallest = shrunk.outcome
     rest = "" if shrunk.complete else "; --shrink-runs was reached, more may help"
-    click.echo(f"smallest of {shrunk.runs} runs: {_size(shrunk.options, smallest)}{rest}")
-    _tell_where_it_fails(seed, shrunk.options, about, only)
+    click.echo(f"smallest of {shrunk.runs} runs: {_describe_size(shrunk.options, smallest)}{rest}")
+    _print_events_around_failure(seed, shrunk.options, about, only)
     show_outcome(smallest, shrunk.options)
     return ERROR
 
 
-def _tell_where_it_fails(seed: int, options: SimOptions, about: str, only: tuple[str, ...]) -> None:
+def _print_events_around_failure(seed: int, options: SimOptions, about: str, only: tuple[str, ...]) -> None:
     """Print the events before the first violation, and a few after it."""
     before: deque[str] = deque(maxlen=LINES_SHOWN)
     after: list[str] = []
@@ -81,7 +83,7 @@ def _tell_where_it_fails(seed: int, options: SimOptions, about: str, only: tuple
     try:
         run_with_transcript(seed, options, keep, about, only)
     except CallerError as error:
-        click.echo(f"{error}; here is all of it", err=True)
+        click.echo(f"{error}; the full transcript follows", err=True)
         run_with_transcript(seed, options, keep, "", only)
     click.echo(LEGEND)
     click.echo(f"… of {told} lines, those around the first violation:")
@@ -89,7 +91,7 @@ def _tell_where_it_fails(seed: int, options: SimOptions, about: str, only: tuple
         click.echo(line)
 
 
-def _search(outcome: Outcome, options: SimOptions, jobs: int, runs_max: int) -> Shrunk:
+def _shrink_with_progress(outcome: Outcome, options: SimOptions, jobs: int, runs_max: int) -> Shrunk:
     seed = outcome.seed
     columns = (TextColumn("making it smaller"), BarColumn(), MofNCompleteColumn(), TextColumn("runs"))
     console = Console(stderr=True)
@@ -105,12 +107,12 @@ def _search(outcome: Outcome, options: SimOptions, jobs: int, runs_max: int) -> 
         with shown as progress:
             task = progress.add_task("", total=runs_max, size="")
             shrinker.on_run = lambda: progress.update(
-                task, completed=shrinker.runs, size=_size(shrinker.options, shrinker.outcome)
+                task, completed=shrinker.runs, size=_describe_size(shrinker.options, shrinker.outcome)
             )
             return shrinker.shrink()
 
 
-def _size(options: SimOptions, outcome: Outcome) -> str:
+def _describe_size(options: SimOptions, outcome: Outcome) -> str:
     faults = "1 fault" if len(outcome.occurred) == 1 else f"{len(outcome.occurred)} faults"
     clients = f"{options.clients} clients" if options.clients else "as many clients as the seed chooses"
     keys = f"{options.keys} + {options.cold_keys} keys"

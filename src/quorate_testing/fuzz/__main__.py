@@ -20,14 +20,14 @@ from rich.console import Console
 
 from quorate._platform import peak_memory_bytes
 from quorate_testing.fuzz.dynamodb_bodies import DynamoDbBodies
-from quorate_testing.fuzz.findings import Fault, Faults
+from quorate_testing.fuzz.findings import Finding, Findings
 from quorate_testing.fuzz.hostile_peer import HostilePeer
 from quorate_testing.fuzz.http_port import HttpPort
 from quorate_testing.fuzz.lua_boundary import LuaBoundary
 from quorate_testing.fuzz.resp_port import RespPort
 
 ALL: Final = "all"
-PORTS: Final[dict[str, Callable[[int, Faults], Any]]] = {
+PORTS: Final[dict[str, Callable[[int, Findings], Any]]] = {
     "peer": HostilePeer,
     "login": lambda seed, faults: RespPort(seed, faults, authenticated=False),
     "resp": lambda seed, faults: RespPort(seed, faults, authenticated=True),
@@ -54,12 +54,12 @@ class Report(msgspec.Struct):
     seconds: float
     memory_mib: int
     """Peak memory of the process."""
-    faults: list[Fault]
+    faults: list[Finding]
 
 
 def fuzz(port: str, messages: int, seed: int) -> Report:
     """Send `messages` to one port."""
-    faults = Faults()
+    faults = Findings()
     began = time.monotonic()
     with faults.watching_logs():
         fuzzer = PORTS[port](seed, faults)
@@ -87,7 +87,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         found += len(report.faults)
         out.print(
             f"{report.port}: {report.messages} messages in {report.seconds} s (seed {seed}), {report.refused} refused,"
-            f" at most {report.memory_mib} MiB, {len(report.faults)} kinds of faults"
+            f" at most {report.memory_mib} MiB, {len(report.faults)} kinds of findings"
         )
         for fault in report.faults:
             out.print(f"  {fault.count} × {fault.kind}")

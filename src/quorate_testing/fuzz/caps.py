@@ -8,13 +8,13 @@ from time import thread_time
 from quorate._platform import peak_memory_bytes
 from quorate.base.limits import MIB
 from quorate.base.ports import Cancellable, Scheduler
-from quorate_testing.fuzz.findings import Faults
+from quorate_testing.fuzz.findings import Findings
 
 
 class Caps:
     """Reports a finding if either cap is exceeded. It acts as a `Scheduler` to detect each iteration of the loop."""
 
-    def __init__(self, faults: Faults, scheduler: Scheduler, iteration_ms: int, growth_mib: int) -> None:
+    def __init__(self, faults: Findings, scheduler: Scheduler, iteration_ms: int, growth_mib: int) -> None:
         self._faults = faults
         self._scheduler = scheduler
         self._iteration_ms = iteration_ms

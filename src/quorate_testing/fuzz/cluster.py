@@ -23,7 +23,7 @@ from quorate.node.admin.reports.activity_survey import ActivityReports
 from quorate.node.admin.reports.relay import CommandRelay
 from quorate.node.node import Node
 from quorate.values.requests import PutRequest
-from quorate_testing.fuzz.findings import Faults
+from quorate_testing.fuzz.findings import Findings
 from quorate_testing.sim.base.layout import CLUSTER_ID, make_member
 from quorate_testing.sim.base.loop import Process, VirtualLoop
 from quorate_testing.sim.base.random_streams import Streams
@@ -54,10 +54,10 @@ class Machine:
         self.node: Node | None = None
 
 
-class World:
+class FuzzCluster:
     """Nodes 1 to `size`, and the checks that they must pass after any input."""
 
-    def __init__(self, seed: int, faults: Faults, size: int = 4) -> None:
+    def __init__(self, seed: int, faults: Findings, size: int = 4) -> None:
         self.faults = faults
         self.streams = Streams(seed)
         self.loop = VirtualLoop()
@@ -150,7 +150,7 @@ class World:
             self.start(number)
             self._expect_service(f"after a restart of n{number}")
             if not self.wait_until(lambda: not self.hints(), HINTS_LIMIT_MS):
-                self.faults.add(f"hints stay where they are: {self.hints()}")
+                self.faults.add(f"hints were not delivered: {self.hints()}")
 
     def hints(self) -> dict[int, dict[int, int]]:
         """Return the number of hints, by the node that holds them and the replica that they are for."""
@@ -171,20 +171,22 @@ class World:
         for number in self.machines:
             key = self._write(number)
             other = number % len(self.machines) + 1
-            found = self._asked(lambda reply, at=other, key=key: self.node(at).get(GetRequest(b"b", key), reply))  # type: ignore[misc]
+            found = self._retry_request(
+                lambda reply, at=other, key=key: self.node(at).get(GetRequest(b"b", key), reply)  # type: ignore[misc]
+            )
             if not isinstance(found, GetResult) or [sibling.value for sibling in found.siblings] != [key]:
-                self.faults.add(f"a get {when} gives {_shown(found)}")
+                self.faults.add(f"a get {when} gives {_describe_result(found)}")
 
     def _write(self, number: int) -> bytes:
         """Put a new key through this node, and return the key."""
         self._keys += 1
         key = b"checked-%d" % self._keys
-        found = self._asked(lambda reply: self.node(number).put(PutRequest(b"b", key, key), reply))
+        found = self._retry_request(lambda reply: self.node(number).put(PutRequest(b"b", key, key), reply))
         if not isinstance(found, PutResult):
-            self.faults.add(f"a put fails: {_shown(found)}")
+            self.faults.add(f"a put fails: {_describe_result(found)}")
         return key
 
-    def _asked(self, ask: Callable[[Callable[[Any], None]], None]) -> Any:
+    def _retry_request(self, ask: Callable[[Callable[[Any], None]], None]) -> Any:
         """Retry a request until it succeeds. Returns the reply, or the last failure."""
         answers: list[Any] = []
         ends_us = self.loop.now_us + CALL_LIMIT_MS * 1000
@@ -201,5 +203,5 @@ class World:
         return answers[0] if answers else None
 
 
-def _shown(result: object) -> str:
+def _describe_result(result: object) -> str:
     return f"{result.kind}: {result.message}" if isinstance(result, Failure) else type(result).__name__

@@ -16,8 +16,8 @@ from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.storage import encode
 from quorate_testing.fuzz.caps import Caps
-from quorate_testing.fuzz.cluster import World
-from quorate_testing.fuzz.findings import Faults
+from quorate_testing.fuzz.cluster import FuzzCluster
+from quorate_testing.fuzz.findings import Findings
 from quorate_testing.sim.base.random_streams import Streams
 
 ITERATION_MS: Final = 1_500
@@ -82,10 +82,10 @@ CREATE: Final = (
 class DynamoDbBodies:
     """Generates and sends the DynamoDB requests of one seed."""
 
-    def __init__(self, seed: int, faults: Faults) -> None:
+    def __init__(self, seed: int, faults: Findings) -> None:
         self._faults = faults
         self._rng = Streams(seed).stream("dynamodb")
-        self.world = World(seed, faults, size=1)
+        self.world = FuzzCluster(seed, faults, size=1)
         self.world.advance(2_000)
         machine, node = self.world.machines[1], self.world.node(1)
         assert machine.process is not None
@@ -99,7 +99,7 @@ class DynamoDbBodies:
         if self._status("CreateTable", CREATE) != 200:
             self._faults.add("the table was not created")
         for _ in range(messages):
-            operation, body = self._made()
+            operation, body = self._random_body()
             self._faults.context = f"{operation} of {len(body)} bytes: {body[:300]!r}"
             self.sent += 1
             status = self._status(operation, body)
@@ -125,7 +125,7 @@ class DynamoDbBodies:
             self.world.advance(1)
         return 0
 
-    def _made(self) -> tuple[str, bytes]:
+    def _random_body(self) -> tuple[str, bytes]:
         rng = self._rng
         operation, text = rng.choice(REQUESTS)
         is_large = rng.chance(0.001 + 20 / (20 + self.sent))

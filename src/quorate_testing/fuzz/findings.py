@@ -13,7 +13,7 @@ EXAMPLES_MAX = 3
 FRAMES_SHOWN = 4
 
 
-class Fault(msgspec.Struct):
+class Finding(msgspec.Struct):
     """One kind of finding. Exceptions from the same lines of code count as one kind."""
 
     kind: str
@@ -22,18 +22,18 @@ class Fault(msgspec.Struct):
     """The inputs or actions that first caused this finding."""
 
 
-class Faults:
+class Findings:
     """All kinds of findings, in the order of their discovery."""
 
     def __init__(self) -> None:
-        self.found: dict[str, Fault] = {}
+        self.found: dict[str, Finding] = {}
         self.context = ""
         """Describes the current input or action."""
         self.expected: frozenset[str] = frozenset()
         """Messages of errors that the fuzzer causes on purpose."""
 
     def add(self, kind: str) -> None:
-        fault = self.found.setdefault(kind, Fault(kind, 0, []))
+        fault = self.found.setdefault(kind, Finding(kind, 0, []))
         fault.count += 1
         if len(fault.examples) < EXAMPLES_MAX:
             fault.examples.append(self.context)
@@ -63,7 +63,7 @@ class Faults:
 
 
 class _Handler(logging.Handler):
-    def __init__(self, faults: Faults) -> None:
+    def __init__(self, faults: Findings) -> None:
         super().__init__(logging.ERROR)
         self._faults = faults
 

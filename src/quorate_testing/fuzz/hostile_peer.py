@@ -5,7 +5,7 @@ The fuzzer sends as a member that also keeps running normally. Half of the messa
 fields changed. A few frames have corrupt bytes.
 
 A node may refuse a message and close the connection, or carry it out. It must not raise an exception, and must pass
-`World.check` afterwards. Writes, deletes and ring decisions are not findings, because any member may make them.
+`FuzzCluster.check` afterwards. Writes, deletes and ring decisions are not findings, because any member may make them.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from quorate.dynamo.requests import GetRequest
 from quorate.net.messages import PeerMessage
 from quorate.node.messages import CODEC
 from quorate.values.requests import PutRequest
-from quorate_testing.fuzz.cluster import World
-from quorate_testing.fuzz.findings import Faults
-from quorate_testing.fuzz.peer_values import BELIEVED, PeerValues
+from quorate_testing.fuzz.cluster import FuzzCluster
+from quorate_testing.fuzz.findings import Findings
+from quorate_testing.fuzz.peer_values import TRUSTED_FIELDS, PeerValues
 from quorate_testing.fuzz.typed_values import TypedValues
 from quorate_testing.sim.base.random_streams import Streams
 
-SEEN_MAX: Final = 400
+REAL_MESSAGES_MAX: Final = 400
 """Number of real messages that are kept, to be modified and sent again."""
 CHECK_INTERVAL: Final = 25_000
 """Messages between two checks."""
-LIFE_CHECKS: Final = 4
+CHECKS_PER_CLUSTER: Final = 4
 """The cluster is replaced after this many checks."""
-RESET: Final = 0.02
+RESET_SHARE: Final = 0.02
 """Share of refused messages that close the connection. Production always closes it, but reconnecting is slow."""
 CONTEXT_MESSAGES: Final = 6
 
@@ -54,7 +54,7 @@ def message_kinds() -> dict[int, inspect.StructType]:
 class HostilePeer:
     """Generates and sends the peer messages of one seed, replacing the cluster periodically."""
 
-    def __init__(self, seed: int, faults: Faults) -> None:
+    def __init__(self, seed: int, faults: Findings) -> None:
         self._seed = seed
         self._faults = faults
         faults.expected = IMPERSONATED
@@ -63,25 +63,25 @@ class HostilePeer:
         self._lives = 0
         self.sent = self.refused = 0
         self._recent: deque[str] = deque(maxlen=CONTEXT_MESSAGES)
-        self._begin_life()
+        self._new_cluster()
 
-    def _begin_life(self) -> None:
+    def _new_cluster(self) -> None:
         """Create a new cluster."""
         self._lives += 1
         self._checks = 0
-        self._seen: deque[list[Any]] = deque(maxlen=SEEN_MAX)
+        self._seen: deque[list[Any]] = deque(maxlen=REAL_MESSAGES_MAX)
         self._faults.context = "a new cluster"
-        self.world = World(self._seed * 1_000 + self._lives, self._faults)
+        self.world = FuzzCluster(self._seed * 1_000 + self._lives, self._faults)
         self.world.network.on_deliver = self._watch
         self._meant = PeerValues(self.world, self._rng)
-        self._values = TypedValues(self._rng, self._meant.named, BELIEVED)
+        self._values = TypedValues(self._rng, self._meant.named, TRUSTED_FIELDS)
         self.world.check([])
 
     def run(self, messages: int) -> None:
         """Send `messages` messages. Check the cluster periodically and at the end."""
         for number in range(1, messages + 1):
             if number % 10 == 0:
-                self._work()
+                self._send_client_request()
             if number % 3 == 0:
                 self.world.advance(self._rng.exponential(0.5))
             self._send()
@@ -92,8 +92,8 @@ class HostilePeer:
         self.world.advance(5_000)
         self.world.check([1 + self._checks % len(self.world.machines)])
         self._checks += 1
-        if self._checks >= LIFE_CHECKS:
-            self._begin_life()
+        if self._checks >= CHECKS_PER_CLUSTER:
+            self._new_cluster()
 
     def _watch(self, source: int, target: int, message: PeerMessage) -> None:
         plain = _plain(_encode(message))
@@ -101,7 +101,7 @@ class HostilePeer:
         if message.replies:
             self._meant.asked.setdefault(source, deque(maxlen=16)).append(plain[1])
 
-    def _work(self) -> None:
+    def _send_client_request(self) -> None:
         """Send a client request, so that the fuzzer's messages meet requests in progress."""
         node = self.world.machines[1 + self._rng.below(len(self.world.machines))].node
         if node is None:
@@ -126,7 +126,7 @@ class HostilePeer:
             self.world.advance(1_000)
             return
         self.sent += 1
-        message = self._changed() if self._seen and self._rng.chance(0.5) else self._made()
+        message = self._mutated_message() if self._seen and self._rng.chance(0.5) else self._random_message()
         self._recent.append(f"n{meant.source} → n{meant.victim} {message!r}"[:600])
         self._faults.context = "\n".join(self._recent)
         try:
@@ -145,15 +145,15 @@ class HostilePeer:
                 victim.on_message(self._meant.source, decoded, 0.1)
         except PeerError:
             self.refused += 1
-            if self._rng.chance(RESET):
+            if self._rng.chance(RESET_SHARE):
                 self.world.network.reset(self._meant.source, self._meant.victim)
         except Exception as error:
             self._faults.raised(error)
 
-    def _made(self) -> list[Any]:
+    def _random_message(self) -> list[Any]:
         return self._values.message(self._rng.choice(list(self._kinds.values())))
 
-    def _changed(self) -> list[Any]:
+    def _mutated_message(self) -> list[Any]:
         """Return a real message with one or two fields changed."""
         message = list(self._rng.choice(self._seen))
         kind = self._kinds[message[0]]

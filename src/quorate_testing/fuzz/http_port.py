@@ -9,8 +9,8 @@ import uvloop
 
 from quorate.api.http.routes import ROUTES
 from quorate.api.http_server import HttpServer
-from quorate_testing.fuzz.cluster import World
-from quorate_testing.fuzz.findings import Faults
+from quorate_testing.fuzz.cluster import FuzzCluster
+from quorate_testing.fuzz.findings import Findings
 from quorate_testing.fuzz.resp_port import NODES
 from quorate_testing.fuzz.sockets import Socket
 from quorate_testing.sim.base.random_streams import Streams
@@ -91,10 +91,10 @@ BODIES: Final = (
 class HttpPort:
     """Generates and sends the HTTP requests of one seed."""
 
-    def __init__(self, seed: int, faults: Faults) -> None:
+    def __init__(self, seed: int, faults: Findings) -> None:
         self._faults = faults
         self._rng = Streams(seed).stream("http")
-        self.world = World(seed, faults, size=NODES)
+        self.world = FuzzCluster(seed, faults, size=NODES)
         self.world.advance(2_000)
         self.sent = self.refused = 0
 
@@ -116,7 +116,7 @@ class HttpPort:
                 socket.close()
                 socket.settle()
                 socket = self._connect(server)
-            data = self._made()
+            data = self._random_request()
             self._faults.context = f"{data[:300]!r}"
             self.sent += 1
             await self._exchange(socket, data)
@@ -150,7 +150,7 @@ class HttpPort:
                 self.world.advance(turn)
         return socket.take()
 
-    def _made(self) -> bytes:
+    def _random_request(self) -> bytes:
         if self._rng.chance(0.05):
             return self._rng.token_bytes(1 + self._rng.below(80))
         route = self._rng.choice(ROUTES)

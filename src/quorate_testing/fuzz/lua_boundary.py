@@ -13,7 +13,7 @@ from quorate.base import limits, steps
 from quorate.base.errors import CallerError
 from quorate.base.limits import KIB
 from quorate_testing.fuzz.caps import Caps
-from quorate_testing.fuzz.findings import Faults
+from quorate_testing.fuzz.findings import Findings
 from quorate_testing.sim.base.loop import Process, VirtualLoop
 from quorate_testing.sim.base.random_streams import Streams
 
@@ -149,7 +149,7 @@ class _Commands:
 class LuaBoundary:
     """Generates and runs the scripts of one seed."""
 
-    def __init__(self, seed: int, faults: Faults) -> None:
+    def __init__(self, seed: int, faults: Findings) -> None:
         self._faults = faults
         self._rng = Streams(seed).stream("lua")
         self._caps = Caps(faults, Process(VirtualLoop()), ITERATION_MS, GROWTH_MIB)

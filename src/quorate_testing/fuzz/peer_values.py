@@ -15,7 +15,7 @@ from quorate.dynamo.versions.actor import make_actor
 from quorate.metadata.contents import of_value, to_value
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.storage.envelope import digest_of
-from quorate_testing.fuzz.cluster import World
+from quorate_testing.fuzz.cluster import FuzzCluster
 from quorate_testing.fuzz.typed_values import NOTHING
 from quorate_testing.sim.base.random_streams import SeededRng
 
@@ -23,7 +23,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _plain: Final = msgspec.msgpack.Decoder().decode
 
 
-BELIEVED: Final = ("stamp", "stamps", "state")
+TRUSTED_FIELDS: Final = ("stamp", "stamps", "state")
 """Fields that report which tombstones were collected in the receiver's absence. Any valid value makes the receiver scan
 for old copies, which takes minutes. So the fuzzer sends only invalid or empty values in them."""
 
@@ -31,7 +31,7 @@ for old copies, which takes minutes. So the fuzzer sends only invalid or empty v
 class PeerValues:
     """`of_NAME()` gives a value for a field of this name, in a message from `source` to `victim`."""
 
-    def __init__(self, world: World, rng: SeededRng) -> None:
+    def __init__(self, world: FuzzCluster, rng: SeededRng) -> None:
         self.world = world
         self.rng = rng
         self.victim = self.source = 1
@@ -120,12 +120,12 @@ class PeerValues:
         return [self.rng.choice([0, 1, 2, 300]) for _ in range(self.rng.below(4))]
 
     def of_stamp(self) -> int:
-        """See `BELIEVED`."""
+        """See `TRUSTED_FIELDS`."""
         wall_ms = self.world.machines[self.victim].clock.wall_ms()
         return self.rng.choice([0, 1 << 48 | wall_ms + 10**13, 4 << 48 | 2**48 - 1, 65_535 << 48])
 
     def of_stamps(self) -> dict[int, list[int]]:
-        """See `BELIEVED`."""
+        """See `TRUSTED_FIELDS`."""
         return self.rng.choice([{}, {}, {5: [0, 0]}, {32: [0, 0]}, {5: [0, 2**48 - 1]}, {5: [1, 2**64 - 1]}])
 
     def of_state(self) -> list[Any]:
@@ -176,7 +176,7 @@ class PeerValues:
         if choice < 6:
             plain[self.rng.below(5)] = self.rng.choice([0, 1, 2**63 - 1, [], [1], b"", "x"])
         elif choice < 12:
-            plain[4] = self._spoilt(value)
+            plain[4] = self._corrupted(value)
         return plain  # type: ignore[no-any-return]
 
     of_value = of_catch_up = of_ring
@@ -187,7 +187,7 @@ class PeerValues:
         ring = msgspec.structs.replace(metadata.ring, version=metadata.ring.version + 1)
         return to_value(msgspec.structs.replace(metadata, ring=ring), value.forced)
 
-    def _spoilt(self, value: RingValue) -> bytes:
+    def _corrupted(self, value: RingValue) -> bytes:
         """Return the body of `value` with one error. If the result is a valid ring, return the original body."""
         try:
             document = _plain(value.body)

@@ -7,8 +7,8 @@ from typing import Final
 from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.api.resp.commands.refused import REASONS
 from quorate.api.resp.server import RespServer
-from quorate_testing.fuzz.cluster import World
-from quorate_testing.fuzz.findings import Faults
+from quorate_testing.fuzz.cluster import FuzzCluster
+from quorate_testing.fuzz.findings import Findings
 from quorate_testing.fuzz.sockets import Socket
 from quorate_testing.sim.base.random_streams import Streams
 
@@ -67,7 +67,7 @@ WORDS: Final = (
     ),
 )
 ANY_WORD: Final = b"?"
-SHAPES: Final = tuple(
+COMMAND_TEMPLATES: Final = tuple(
     tuple(shape.split())
     for shape in (
         *(b"SCAN 0 MATCH ?", b"SCAN 0 MATCH ? COUNT ?", b"KV.KEYS carts CURSOR ?", b"KV.KEYS carts PREFIX ? LIMIT ?"),
@@ -108,12 +108,12 @@ def command(arguments: list[bytes]) -> bytes:
 class RespPort:
     """Generates and sends the commands of one seed. If `authenticated`, it logs in first."""
 
-    def __init__(self, seed: int, faults: Faults, authenticated: bool) -> None:
+    def __init__(self, seed: int, faults: Findings, authenticated: bool) -> None:
         self._faults = faults
         self._authenticated = authenticated
         self._rng = Streams(seed).stream("resp")
         self._names = [*ALL_COMMANDS, *REASONS, b"NOSUCH"]
-        self.world = World(seed, faults, size=NODES)
+        self.world = FuzzCluster(seed, faults, size=NODES)
         self.world.advance(2_000)
         machine = self.world.machines[1]
         assert machine.process is not None
@@ -144,7 +144,7 @@ class RespPort:
         return socket
 
     def _send(self) -> None:
-        data = self._made()
+        data = self._random_command()
         if self._rng.chance(0.05):
             at = self._rng.below(len(data))
             data = data[:at] + self._rng.token_bytes(1) + data[at + 1 :]
@@ -159,13 +159,13 @@ class RespPort:
         self.world.advance(self._rng.choice([0, 0, 0, 1, 30]))
         self._socket.take()
 
-    def _made(self) -> bytes:
+    def _random_command(self) -> bytes:
         if self._rng.chance(0.1):
             return self._rng.choice(FRAGMENTS)
         if self._rng.chance(0.05):
             return self._rng.token_bytes(1 + self._rng.below(60))
         if self._rng.chance(0.4):
-            shape = self._rng.choice(SHAPES)
+            shape = self._rng.choice(COMMAND_TEMPLATES)
             return command([self._rng.choice(WORDS) if word == ANY_WORD else word for word in shape])
         words = [self._rng.choice(WORDS) for _ in range(self._rng.choice([0, 1, 1, 2, 2, 3, 4, 5, 9]))]
         name = self._rng.choice(self._names)

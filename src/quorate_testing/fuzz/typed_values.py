@@ -9,13 +9,13 @@ from msgspec import inspect
 
 from quorate_testing.sim.base.random_streams import SeededRng
 
-BEYOND: Final = 0.02
+OUT_OF_RANGE_SHARE: Final = 0.02
 """Share of values that are out of range, or have the wrong type."""
-NAMED: Final = 0.75
+PLAUSIBLE_SHARE: Final = 0.75
 """Share of fields that get a plausible value, if one is available for their name."""
 INT_MIN, INT_MAX = -(2**63), 2**64 - 1
 LENGTH_MAX: Final = 40
-LONG: Final = 0.01
+MAX_LENGTH_SHARE: Final = 0.01
 """Share of values that have the maximum length."""
 LONG_MAX: Final = 70_000
 NOTHING: Final = object()
@@ -40,7 +40,7 @@ class TypedValues:
     def field(self, kind: inspect.StructType, place: int) -> Any:
         """Return a value for one field of a message."""
         field = kind.fields[place]
-        if field.name in self._certain or self._rng.chance(NAMED):
+        if field.name in self._certain or self._rng.chance(PLAUSIBLE_SHARE):
             value = self._named(field.name)
             if value is not NOTHING:
                 return value
@@ -48,7 +48,7 @@ class TypedValues:
 
     def of(self, kind: inspect.Type) -> Any:
         """Return a value of this type, or occasionally an invalid one."""
-        if self._rng.chance(BEYOND):
+        if self._rng.chance(OUT_OF_RANGE_SHARE):
             return self._rng.choice([None, -1, 0, INT_MAX, b"", "", [], {}, b"\xff" * 9, [[]], True, 1.5])
         match kind:
             case inspect.IntType():
@@ -86,13 +86,13 @@ class TypedValues:
         low = INT_MIN if kind.ge is None else kind.ge
         high = INT_MAX if kind.le is None and kind.lt is None else kind.le if kind.lt is None else kind.lt - 1
         assert high is not None
-        if self._rng.chance(BEYOND):
+        if self._rng.chance(OUT_OF_RANGE_SHARE):
             return min(max(self._rng.choice([low - 1, high + 1]), INT_MIN), INT_MAX)
         near = [low, low + 1, high, high - 1, 2, 3, 7, 1000, 2**16, 2**31, 2**47, 2**48 - 1, 2**48, 2**62, 2**63 - 1]
         return min(max(self._rng.choice(near), low), high)
 
     def _length(self, low: int | None, high: int | None) -> int:
         low, high = low or 0, LONG_MAX if high is None else min(high, LONG_MAX)
-        if self._rng.chance(LONG):
+        if self._rng.chance(MAX_LENGTH_SHARE):
             return high
         return min(low + self._rng.choice([0, 0, 1, 2, 3, 8, LENGTH_MAX]), high)

@@ -41,9 +41,9 @@ from quorate_testing.sim.checks.placement import check_copies, check_placement
 from quorate_testing.sim.checks.ring_changes import check_quorums
 from quorate_testing.sim.cluster.cluster import Cluster, Machine, add_counts
 from quorate_testing.sim.cluster.swarm import COLLECT_QUIET_MS, SWEEP_INTERVAL_MS, choose
-from quorate_testing.sim.faults.bucket_settings import Tuning
+from quorate_testing.sim.faults.bucket_settings import BucketChanges
 from quorate_testing.sim.faults.days import AROUND_MS
-from quorate_testing.sim.faults.membership import Changes
+from quorate_testing.sim.faults.membership import MembershipChanges
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.machine.pages import paging
 from quorate_testing.sim.machine.slow_reads import has_slow_reads
@@ -135,8 +135,8 @@ class Simulation:
         availability = Availability(self.cluster) if set(options.faults) <= {ONE_DOWN} else None
         self.workload = self._make_workload(streams, availability)
         self.faults = Faults(self.cluster, self.workload, streams, self.trace, options.faults, options.skipped)
-        self.changes = Changes(self.cluster, self.faults, streams)
-        self.tuning = Tuning(self.cluster, self.faults, streams, choices.register_clients > 0)
+        self.changes = MembershipChanges(self.cluster, self.faults, streams)
+        self.tuning = BucketChanges(self.cluster, self.faults, streams, choices.register_clients > 0)
         self.changing = MEMBERSHIP in self.faults.enabled
         self.planning = self.changing or PROPERTIES in self.faults.enabled
         """True if the run may have plans."""
@@ -190,7 +190,7 @@ class Simulation:
         """Install the checks that run during the simulation."""
         cluster, choices = self.cluster, self.choices
         one_kept = (*choices.last_write_wins, BUCKET_CHANGING)
-        cluster.graves.last_write_wins = lambda key: bucket_of_storage_key(key) in one_kept
+        cluster.tombstones.last_write_wins = lambda key: bucket_of_storage_key(key) in one_kept
         cluster.rings.on_newest.append(lambda before, ring: self._check_quorums())
         cluster.rings.on_newest.append(lambda before, ring: self._check_placement())
         if choices.layout.regions:
@@ -210,11 +210,11 @@ class Simulation:
 
     def run(self) -> Outcome:
         try:
-            self._phases()
+            self._run_phases()
         except Exception as error:
             frames = [frame for frame in traceback.extract_tb(error.__traceback__) if "quorate" in frame.filename]
             where = " < ".join(f"{frame.name}:{frame.lineno}" for frame in reversed(frames[-4:]))
-            self._violated("exception", f"{type(error).__name__}: {error} ({where})")
+            self._report_violation("exception", f"{type(error).__name__}: {error} ({where})")
         return Outcome(
             seed=self.seed,
             trace_hash=self.trace.digest(),
@@ -236,7 +236,7 @@ class Simulation:
     def found(self) -> list[Violation]:
         """Return the violations so far."""
         cluster = self.cluster
-        found = self.observer.violations + cluster.graves.violations + cluster.rings.violations
+        found = self.observer.violations + cluster.tombstones.violations + cluster.rings.violations
         return (
             found
             + self.workload.violations
@@ -258,52 +258,54 @@ class Simulation:
             self.advance(step_ms)
         return condition()
 
-    def _violated(self, check: str, message: str) -> None:
+    def _report_violation(self, check: str, message: str) -> None:
         self.violations.append(Violation(check, message))
 
     def _reached(self) -> dict[str, int]:
         sums = self.cluster.counters()
         sums["fenced by their disks"] = self.fence_check.fenced
-        sums["siblings collected"] = self.cluster.graves.collected
+        sums["siblings collected"] = self.cluster.tombstones.collected
         add_counts(sums, self.changes.counts)
         add_counts(sums, self.tuning.counts)
         add_counts(sums, self.judge.counts)
         return dict(sorted(sums.items()))
 
-    def _phases(self) -> None:
+    def _run_phases(self) -> None:
         for number in self.cluster.machines:
             self.cluster.start(number)
         if not self.wait_until(self.cluster.whole, BOOT_LIMIT_MS):
-            self._violated("heal", "the cluster does not come up")
+            self._report_violation("heal", "the cluster did not start")
             return
         self._set_buckets()
         self._load()
         if not self.wait_until(self.changes.settled, PLAN_LIMIT_MS, REPAIR_STEP_MS):
-            self._violated("plan", f"a plan does not come to its end: {self._transfers()}")
+            self._report_violation("plan", f"a plan did not finish: {self._transfers()}")
             return
         if not self.wait_until(self.cluster.whole, HEAL_LIMIT_MS):
-            self._violated("heal", "not all nodes are up and connected after the faults have stopped")
+            self._report_violation("heal", "not all nodes are up and connected after the faults have stopped")
             return
         if self.planning:
-            self._after_changes()
+            self._await_membership()
         if not self.wait_until(lambda: not self.cluster.copies.hints_left(), HANDOFF_LIMIT_MS):
             left = self.cluster.copies.hints_left()
-            self._violated("hint", f"hints stay where they are (member: hints): {left}")
+            self._report_violation("hint", f"hints were not delivered (member: hints): {left}")
         if not self.wait_until(lambda: not self.cluster.bootstrap(), BOOTSTRAP_LIMIT_MS, REPAIR_STEP_MS):
-            message = f"stores stay empty or fenced (member: partitions): {self.cluster.bootstrap()}"
-            self._violated("heal", message)
+            message = f"stores are still bootstrapping or fenced (member: partitions): {self.cluster.bootstrap()}"
+            self._report_violation("heal", message)
         if not self.wait_until(self.judge.alike, REPAIR_LIMIT_MS, REPAIR_STEP_MS):
-            self._violated(Check.CONVERGENCE, f"replicas differ, and nothing repairs them: {self.judge.unlike()}")
-        if not self.wait_until(self._all_vote, VOTES_LIMIT_MS, REPAIR_STEP_MS):
-            self._violated("heal", "some replicas of keys without conflicts abstain for ever")
+            self._report_violation(Check.CONVERGENCE, f"replicas did not converge: {self.judge.unlike()}")
+        if not self.wait_until(self._all_replicas_vote, VOTES_LIMIT_MS, REPAIR_STEP_MS):
+            self._report_violation("heal", "some replicas of conflicts=none keys did not resume voting")
         if self.planning and not self.wait_until(lambda: not self.judge.strays(), CLEAR_LIMIT_MS, REPAIR_STEP_MS):
-            self._violated(Check.CONVERGENCE, f"what is kept no more is not cleared out: {self.judge.strays()[:5]}")
+            self._report_violation(
+                Check.CONVERGENCE, f"former replicas did not delete their copies: {self.judge.strays()[:5]}"
+            )
         if self.choices.next_day:
-            self._sleep_over()
+            self._let_grace_elapse()
         self._read_registers()
         self._converge()
         if not self.wait_until(self.judge.trees_ready, TREES_LIMIT_MS):
-            self._violated(Check.HASH_TREES, "not all hash trees are ready although the cluster is whole")
+            self._report_violation(Check.HASH_TREES, "not all hash trees are ready although the cluster is healthy")
         self.judge.judge()
 
     def _load(self) -> None:
@@ -321,7 +323,7 @@ class Simulation:
         self.workload.stop()
         self.advance(DRAIN_MS + (FAR_TIMEOUT_MS if self.choices.layout.regions else 0))
 
-    def _after_changes(self) -> None:
+    def _await_membership(self) -> None:
         """Wait until all members use the newest ring and its addresses, and all removed nodes have exited."""
         cluster = self.cluster
 
@@ -335,10 +337,10 @@ class Simulation:
             return [n for n, node in gone if node is not None and not node.read_only_mode.reason]
 
         if not self.wait_until(lambda: not behind() and not self.changes.moved(), RING_LIMIT_MS):
-            message = f"{behind()} do not go by version {cluster.ring.version}, or {self.changes.moved()} have moved"
-            self._violated("plan", message)
+            message = f"{behind()} do not use ring version {cluster.ring.version}, or {self.changes.moved()} have moved"
+            self._report_violation("plan", message)
         if not self.wait_until(lambda: not remaining(), DEPARTURE_LIMIT_MS):
-            self._violated("plan", f"{remaining()} were removed, and do not end")
+            self._report_violation("plan", f"{remaining()} were removed, but did not exit")
         for number, machine in cluster.machines.items():
             if machine.gone and machine.up:
                 cluster.kill(number)
@@ -373,7 +375,7 @@ class Simulation:
             node.set_bucket(bucket, changes, answers.append)
             self.wait_until(lambda answers=answers: bool(answers), SETTING_LIMIT_MS)  # type: ignore[misc]
             if not answers or isinstance(answers[0], Failure):
-                self._violated("heal", f"a healthy cluster does not set a bucket: {answers}")
+                self._report_violation("heal", f"a healthy cluster failed to change a bucket: {answers}")
 
     def _check_quorums(self) -> None:
         if self.planning and self.workload.issuing:
@@ -394,20 +396,20 @@ class Simulation:
         if self.cluster.machines[member].gone:
             # A node that has left does not wait for unreachable replicas. The reachable ones take its hints.
             targets += [[keeper] for keeper in self.cluster.rings.all_replicas(stored_key)]
-        if not any(all(self._hold(target, stored_key, clock) for target in wanted) for wanted in targets):
+        if not any(all(self._replica_holds(target, stored_key, clock) for target in wanted) for wanted in targets):
             message = f"n{member} removed its hint of {stored_key!r} for n{home}, and {targets} do not hold it: {clock}"
-            self._violated("hint", message)
-        if not self.cluster.copies.home_knows(home, stored_key, clock):
+            self._report_violation("hint", message)
+        if not self.cluster.copies.replica_holds(home, stored_key, clock):
             self.cluster.copies.redirected.setdefault(stored_key, []).append((home, clock))
 
-    def _hold(self, home: int, stored_key: bytes, clock: VersionVector) -> bool:
+    def _replica_holds(self, home: int, stored_key: bytes, clock: VersionVector) -> bool:
         """True if this replica durably holds all of `clock`, or has lost its disk since it did."""
         cluster = self.cluster
-        if cluster.graves.covers(stored_key, clock):
+        if cluster.tombstones.covers(stored_key, clock):
             return True  # An old hint, on a disk that was rolled back.
-        return cluster.lost_lately(home, stored_key) or cluster.copies.home_knows(home, stored_key, clock)
+        return cluster.lost_lately(home, stored_key) or cluster.copies.replica_holds(home, stored_key, clock)
 
-    def _sleep_over(self) -> None:
+    def _let_grace_elapse(self) -> None:
         """Let `grace` elapse with all replicas present and equal, and check that every tombstone is collected.
 
         The first jump stops just short of `grace`, when most tombstones must still be kept.
@@ -418,9 +420,9 @@ class Simulation:
         self.advance(2 * SWEEP_INTERVAL_MS + COLLECT_QUIET_MS)
         self.cluster.pass_days(grace_ms)
         if not self.wait_until(lambda: not self.judge.dead(), COLLECTION_LIMIT_MS, REPAIR_STEP_MS):
-            self._violated(Check.TOMBSTONES, f"never collected: {self.judge.dead()}")
+            self._report_violation(Check.TOMBSTONES, f"never collected: {self.judge.dead()}")
 
-    def _all_vote(self) -> bool:
+    def _all_replicas_vote(self) -> bool:
         """True if every replica of every `conflicts=none` key votes."""
         cluster = self.cluster
         keys = [cluster.locate(*name) for name in self.workload.registers.names]
@@ -440,7 +442,7 @@ class Simulation:
                 if isinstance(answer, GetResult):
                     registers.read(self.cluster.locate(*name), answer, invoked_us, loop.now_us)
                 else:
-                    self._violated("heal", f"a read of {name} after healing failed: {answer.message}")
+                    self._report_violation("heal", f"a read of {name} after healing failed: {answer.message}")
 
             node.get(GetRequest(*name, 0, 1_000), on_read)
         self.advance(SWEEP_MS if registers.names else 0)
@@ -449,14 +451,14 @@ class Simulation:
         """Read every key from all replicas, through different nodes in each round, until the replicas agree."""
         failures: list[str] = []
         for turn in range(SWEEPS_MAX):
-            failures = self._sweep(turn)
+            failures = self._read_all_keys(turn)
             if not failures and self.judge.alike():
                 return
         if self.choices.layout.regions and not failures:  # Reads repair the replicas of their own region only.
             self.wait_until(self.judge.alike, REPAIR_LIMIT_MS, REPAIR_STEP_MS)
         self.violations += [Violation("heal", f"a read after healing failed: {failure}") for failure in failures]
 
-    def _sweep(self, turn: int) -> list[str]:
+    def _read_all_keys(self, turn: int) -> list[str]:
         """Get every key with r=n, and wait for the read repairs. Returns the failures."""
         failures: list[str] = []
         numbers = self.cluster.awaited()

@@ -23,7 +23,7 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
 from quorate_testing.sim.base.check_names import check_name
-from quorate_testing.trials.run import CYCLES_DEFAULT, CYCLES_MAX, TRIALS, Options, Report, Say, run_trial
+from quorate_testing.trials.run import CYCLES_DEFAULT, CYCLES_MAX, TRIALS, OnProgress, Options, Report, run_trial
 from quorate_testing.trials.workload import CLIENTS_DEFAULT
 
 ALL = "all"
@@ -44,13 +44,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         _show(out, report)
         reports.append(report)
     if options.json is not None:
-        documents = [document_of(report) for report in reports]
+        documents = [report_as_json(report) for report in reports]
         options.json.parent.mkdir(parents=True, exist_ok=True)
         options.json.write_text(json.dumps(documents if options.trial == ALL else documents[0], indent=1) + "\n")
     return 0 if all(report.ok for report in reports) else 1
 
 
-def document_of(report: Report) -> dict[str, object]:
+def report_as_json(report: Report) -> dict[str, object]:
     """Return a report as JSON data, without details of this machine."""
     document: dict[str, object] = msgspec.to_builtins(report)
     del document["folder"]
@@ -60,7 +60,7 @@ def document_of(report: Report) -> dict[str, object]:
 def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m quorate_testing.trials",
-        description="Break a cluster of five real processes under load, and check what its clients were told.",
+        description="Break a cluster of five real processes under load, and check the replies to its clients.",
         epilog="example: python -m quorate_testing.trials kill --cycles 200 --json kill.json",
     )
     parser.add_argument("trial", choices=[*TRIALS, ALL])
@@ -69,7 +69,7 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
         "--cycles", type=int, default=CYCLES_DEFAULT, help=f"faults, one after the other [{CYCLES_DEFAULT}]"
     )
     parser.add_argument("--clients", type=int, default=CLIENTS_DEFAULT, help=f"[{CLIENTS_DEFAULT}]")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the report there, too")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the report to this file")
     options = parser.parse_args(arguments)
     for name, maximum in (("cycles", CYCLES_MAX), ("clients", CLIENTS_MAX)):
         if not 1 <= getattr(options, name) <= maximum:
@@ -78,7 +78,7 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 
 @contextmanager
-def _progress(trial: str, cycles: int) -> Iterator[Say]:
+def _progress(trial: str, cycles: int) -> Iterator[OnProgress]:
     """Show a progress bar if the output is a terminal."""
     console = Console(stderr=True)
     columns = (
@@ -108,7 +108,7 @@ def _show(out: Console, report: Report) -> None:
             out.print(f"  {name}: " + ", ".join(f"{times} {what}" for what, times in counts.items()), markup=False)
     if report.changes:
         text = (
-            f"{report.changes} batches on disks; {report.unfinished} under way at a death, {report.dropped} not stored"
+            f"{report.changes} batches on disks; {report.unfinished} in flight at a kill, {report.dropped} not stored"
         )
         out.print(f"  {text}", markup=False)
     for reason in report.skipped:

@@ -103,7 +103,7 @@ class RealNode:
         await self._wait(lambda: names <= self.connected, f"is connected with {', '.join(sorted(names))}")
 
     async def wait_clock(self, offset_ms: int) -> None:
-        await self._wait(lambda: self.clock_offset_ms == offset_ms, f"goes by a clock that is {offset_ms} ms off")
+        await self._wait(lambda: self.clock_offset_ms == offset_ms, f"uses a clock that is {offset_ms} ms off")
 
     async def kill(self) -> None:
         """`kill -9`; returns when the process is gone."""
@@ -162,14 +162,14 @@ class RealNode:
         """Read the process's output until it exits."""
         assert process.stdout is not None
         async for line in process.stdout:
-            await self._hear(json.loads(line))
+            await self._on_event(json.loads(line))
         self.ready = False
         self.connected = frozenset()
         await process.wait()
         async with self._news:
             self._news.notify_all()
 
-    async def _hear(self, event: dict[str, Any]) -> None:
+    async def _on_event(self, event: dict[str, Any]) -> None:
         if event["event"] == "ready":
             self.ready = True
         elif event["event"] == "peers":
@@ -184,7 +184,7 @@ class RealNode:
             async with asyncio.timeout(WAIT_S), self._news:
                 await self._news.wait_for(lambda: condition() or not self.running)
         except TimeoutError:
-            raise TrialError(f"{self.name} was not seen to be so within {WAIT_S:g} s: {what}") from None
+            raise TrialError(f"{self.name} did not reach this state within {WAIT_S:g} s: {what}") from None
         if not condition():
             raise TrialError(f"{self.name} ended before it {what}:\n{self.log_end()}")
 
@@ -207,7 +207,7 @@ class RealCluster:
         self.record.mkdir(parents=True)
         self._addresses = addresses or _free_addresses()
         self._node_command, self._launcher = node_command, launcher
-        self.cluster = _found(self._addresses, workers)
+        self.cluster = _found_cluster(self._addresses, workers)
         self.ring = self.cluster.ring
         self._file = folder / "cluster.json"
         write_cluster_file(self._file, self.cluster)
@@ -293,7 +293,7 @@ def _member(number: int, addresses: Callable[[int], tuple[str, int]], workers: i
     return Member(number, new_id(), f"n{number}", f"machine{1 + (number - 1) // workers}", "", 1, peer, client, http)
 
 
-def _found(addresses: Callable[[int], tuple[str, int]], workers: int) -> ClusterFile:
+def _found_cluster(addresses: Callable[[int], tuple[str, int]], workers: int) -> ClusterFile:
     members = [_member(number, addresses, workers) for number in range(1, NODES + 1)]
     return found_cluster(
         new_id(), members, NodeConfiguration(partitions=PARTITIONS, engine="rocksdb", password=new_id())

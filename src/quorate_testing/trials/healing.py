@@ -27,8 +27,8 @@ async def heal(cluster: RealCluster, say: Callable[[str], None]) -> None:
     """Wait until the cluster has fully recovered. Raises `TrialError` if it does not."""
     say("starting what is down")
     await cluster.start_all()
-    say("waiting for hints to go home")
-    await _until(lambda: _hints(cluster), HINTS_LIMIT_S, "hints are left")
+    say("waiting for hints to be delivered")
+    await _poll_until(lambda: _undelivered_hints(cluster), HINTS_LIMIT_S, "hints are left")
     say("comparing all replicas")
     for _ in range(REPAIR_ROUNDS_MAX):
         moved = [await repair(node, cluster.password) for node in cluster.nodes.values()]
@@ -39,14 +39,14 @@ async def heal(cluster: RealCluster, say: Callable[[str], None]) -> None:
 
 async def settle(cluster: RealCluster) -> None:
     """Wait for the repairs that the final reads have started."""
-    await _until(lambda: _hints(cluster), HINTS_LIMIT_S, "hints are left")
+    await _poll_until(lambda: _undelivered_hints(cluster), HINTS_LIMIT_S, "hints are left")
     for node in cluster.nodes.values():
         await repair(node, cluster.password)
 
 
 async def wait_filled(cluster: RealCluster, node: RealNode) -> None:
     """Wait until the other replicas have filled the empty store of `node`."""
-    await _until(lambda: _unfilled(cluster, node), REPAIR_LIMIT_S, "partitions are not filled")
+    await _poll_until(lambda: _bootstrapping_nodes(cluster, node), REPAIR_LIMIT_S, "partitions are not filled")
 
 
 async def repair(node: RealNode, password: str) -> int:
@@ -56,7 +56,7 @@ async def repair(node: RealNode, password: str) -> int:
     """
     deadline, moved = time.monotonic() + RECONNECT_LIMIT_S, 0
     while True:
-        found = await _pass(node, password)
+        found = await _repair_pass(node, password)
         if found["damaged"]:
             raise TrialError(
                 f"the repair of {node.name} found {found['damaged']} damaged records, but none was damaged"
@@ -73,7 +73,7 @@ def _is_away(peer: dict[str, Any]) -> bool:
     return peer["state"] == "unreachable" or peer.get("reason") == "the connection was lost"
 
 
-async def _pass(node: RealNode, password: str) -> dict[str, Any]:
+async def _repair_pass(node: RealNode, password: str) -> dict[str, Any]:
     address = node.member.client_address
     deadline = time.monotonic() + REPAIR_LIMIT_S
     # A busy node delays its reply, so this loop does not spin.
@@ -92,7 +92,7 @@ async def report(cluster: RealCluster, about: RealNode, asked: RealNode | None =
     return found
 
 
-async def _hints(cluster: RealCluster) -> str:
+async def _undelivered_hints(cluster: RealCluster) -> str:
     """Describe the undelivered hints. Empty if there are none."""
     kept = []
     for node in cluster.nodes.values():
@@ -101,11 +101,11 @@ async def _hints(cluster: RealCluster) -> str:
     return ", ".join(kept)
 
 
-async def _unfilled(cluster: RealCluster, node: RealNode) -> int:
+async def _bootstrapping_nodes(cluster: RealCluster, node: RealNode) -> int:
     return int((await report(cluster, node))["partitions_being_filled"])
 
 
-async def _until(lacking: Callable[[], Any], limit_s: float, what: str) -> None:
+async def _poll_until(lacking: Callable[[], Any], limit_s: float, what: str) -> None:
     """Poll until `lacking` reports that nothing is missing."""
     deadline = time.monotonic() + limit_s
     while True:

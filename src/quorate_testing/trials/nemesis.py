@@ -33,7 +33,7 @@ from quorate_testing.trials.workload import Workload
 
 LOST_HOST: Final = "lost-host"
 FENCE_LIMIT_S: Final = 30.0
-CARRY_ON_WRITES: Final = 20
+WRITES_REQUIRED: Final = 20
 CARRY_ON_LIMIT_S: Final = 30.0
 LOOK_INTERVAL_S: Final = 0.1
 SLOW_PERIODS: Final = 4
@@ -143,7 +143,7 @@ async def reboot(scene: Scene) -> None:
         await first.start()
         await first.wait_ready()
         await scene.load(0.0, REBOOT_ABSENCE_MAX_S)
-        await _carry_on(scene, "two hosts have rebooted")
+        await _check_writes_continue(scene, "two hosts have rebooted")
         await second.start()
         await second.wait_ready()
         scene.cycled()
@@ -164,7 +164,7 @@ async def lose_host(scene: Scene) -> None:
             await worker.lose_power()
         await net.heal()
         scene.count("lost host")
-        await _carry_on(scene, "a host with two workers is lost")
+        await _check_writes_continue(scene, "a host with two workers is lost")
         await scene.cluster.start_all()
         scene.cycled()
 
@@ -208,7 +208,7 @@ async def network(scene: Scene) -> None:
         dropped += await net.heal()
         scene.cycled()
     if not dropped:
-        raise TrialError("the faults of the network swallowed no packet at all: the rules do not do what they say")
+        raise TrialError("the faults of the network dropped no packets, so the nft rules have no effect")
 
 
 async def _partition(scene: Scene, net: Namespaces) -> None:
@@ -261,8 +261,8 @@ async def disk_full(scene: Scene) -> None:
         await scene.load(0.5, 1.5)
         disk.fill()
         scene.count("disk full")
-        await _fenced(scene, victim, witness)
-        await _carry_on(scene, "one disk is full")
+        await _wait_until_fenced(scene, victim, witness)
+        await _check_writes_continue(scene, "one disk is full")
         if cycle % 2:
             await victim.kill()
             scene.count("kill on a full disk")
@@ -276,7 +276,7 @@ async def disk_full(scene: Scene) -> None:
         scene.cycled()
 
 
-async def _fenced(scene: Scene, victim: RealNode, witness: RealNode) -> None:
+async def _wait_until_fenced(scene: Scene, victim: RealNode, witness: RealNode) -> None:
     """Wait until another node's status says that the victim is fenced, and why."""
     deadline = time.monotonic() + FENCE_LIMIT_S
     while True:
@@ -290,10 +290,10 @@ async def _fenced(scene: Scene, victim: RealNode, witness: RealNode) -> None:
         await asyncio.sleep(LOOK_INTERVAL_S)
 
 
-async def _carry_on(scene: Scene, fault: str) -> None:
+async def _check_writes_continue(scene: Scene, fault: str) -> None:
     """Check that the other nodes still acknowledge writes."""
     before, deadline = scene.workload.acknowledged, time.monotonic() + CARRY_ON_LIMIT_S
-    while scene.workload.acknowledged < before + CARRY_ON_WRITES:
+    while scene.workload.acknowledged < before + WRITES_REQUIRED:
         if time.monotonic() > deadline:
             done = scene.workload.acknowledged - before
             message = f"{fault}, and {done} writes were acknowledged in {CARRY_ON_LIMIT_S:g} s"

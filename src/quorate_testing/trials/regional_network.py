@@ -46,7 +46,7 @@ def parse_delays(text: str) -> Delays:
     for part in text.split(","):
         match = _DELAY.fullmatch(part.strip())
         if match is None or match[1] == match[2] or float(match[3]) > DELAY_MS_MAX:
-            raise ValueError(f"`{part}` is no latency between two regions in milliseconds, such as `eu-us=40`")
+            raise ValueError(f"`{part}` is not a latency between two regions in milliseconds, such as `eu-us=40`")
         if delays.keys() & {(match[1], match[2]), (match[2], match[1])}:
             raise ValueError(f"`{match[1]}-{match[2]}` has two latencies")
         delays[match[1], match[2]] = float(match[3])

@@ -85,7 +85,7 @@ class RegisterLoad:
                 reply = await self._calls[0].execute(commands.get_command(bucket, key, None), bucket, None)
             except Unavailable as error:
                 raise TrialError(f"a read of {key!r} without conflicts failed after healing: {error}") from error
-            self.registers.read(self.locate(bucket, key), _got(reply), invoked_us, self.now_us)
+            self.registers.read(self.locate(bucket, key), _get_result(reply), invoked_us, self.now_us)
 
     async def close(self) -> None:
         for task in self._tasks:
@@ -164,16 +164,16 @@ def command_of(request: GetRequest | PutRequest) -> Command:
 
 def _result_of(request: GetRequest | PutRequest, reply: Any) -> GetResult | PutResult:
     if isinstance(request, GetRequest):
-        return _got(reply)
+        return _get_result(reply)
     if request.changes:
         return PutResult(EMPTY_CONTEXT, 1, (reply,))
     if isinstance(reply, list):
-        before = _got(reply)
+        before = _get_result(reply)
         return PutResult(before.context, 1, done=False, before=before)
     return PutResult(decode_context(reply), 1)
 
 
-def _got(reply: list[Any]) -> GetResult:
+def _get_result(reply: list[Any]) -> GetResult:
     """Convert a reply to a `GetResult`. It has no dots, because replies do not show them."""
     token, rows = reply
     return GetResult(decode_context(token), [Sibling(0, 0, time_ms << 16, value) for value, _, time_ms, _ in rows])

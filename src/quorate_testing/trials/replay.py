@@ -26,11 +26,11 @@ from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import Ack, Violation, WriteEntry, covers
 from quorate_testing.sim.observers.observer import (
     Observer,
+    clock_seen_by_coordinator,
     hinted_clock,
     known_clock,
     readable_hint,
     readable_record,
-    surely_seen,
 )
 from quorate_testing.trials.recording import RECORDED, Change, Incarnation, holds, incarnation_numbers, read_incarnation
 
@@ -139,7 +139,7 @@ class Replay:
         if old is None or new is None:
             return
         for dot in {sibling.dot for sibling in new.siblings} & {sibling.dot for sibling in old.siblings}:
-            before, after = surely_seen(old, dot), surely_seen(new, dot)
+            before, after = clock_seen_by_coordinator(old, dot), clock_seen_by_coordinator(new, dot)
             learned = {actor: counter for actor, counter in after.items() if before.get(actor, 0) < counter}
             if learned:
                 self.observer.second_round(key, dot, learned)

@@ -83,11 +83,11 @@ class Report(msgspec.Struct):
         return not self.violations
 
 
-Say = Callable[[str, int], None]
+OnProgress = Callable[[str, int], None]
 """Reports progress. Called with the current step and the number of finished cycles."""
 
 
-class Ground(msgspec.Struct):
+class Environment(msgspec.Struct):
     """The network and disks that a trial's cluster runs on."""
 
     network: Namespaces | None = None
@@ -95,7 +95,7 @@ class Ground(msgspec.Struct):
 
 
 @contextmanager
-def ground_for(trial: str, folder: Path) -> Iterator[Ground]:
+def environment_for(trial: str, folder: Path) -> Iterator[Environment]:
     """Set up the network and disks that this trial needs. Raises `Skipped` if they are not available."""
     with ExitStack() as stack:
         network = stack.enter_context(namespaces(NODES)) if trial == "network" else None
@@ -104,17 +104,19 @@ def ground_for(trial: str, folder: Path) -> Iterator[Ground]:
         if trial == TRANSACTIONS:
             network = stack.enter_context(namespaces(NODES + 1, delays=False))  # One more node joins.
         disk = stack.enter_context(small_disk(folder / f"n{NODES}")) if trial == "disk-full" else None
-        yield Ground(network, disk)
+        yield Environment(network, disk)
 
 
-async def run_trial(options: Options, say: Say = lambda what, cycles: None) -> Report:
+async def run_trial(options: Options, say: OnProgress = lambda what, cycles: None) -> Report:
     """Run one trial. Never raises `Skipped`, but raises `TrialError` if it cannot reach a verdict."""
     report = Report(options.trial, options.seed)
     folder = Path(tempfile.mkdtemp(prefix=f"quorate-trial-{options.trial}-"))
     began = time.monotonic()
     try:
-        with ground_for(options.trial, folder) as ground:
-            await (_transactions if options.trial == TRANSACTIONS else _on)(ground, folder, options, report, say)
+        with environment_for(options.trial, folder) as ground:
+            await (_transactions if options.trial == TRANSACTIONS else _run_in_environment)(
+                ground, folder, options, report, say
+            )
     except Skipped as reason:
         report.skipped.append(f"{options.trial}: {reason}")
     except QuorateError as error:
@@ -129,7 +131,9 @@ async def run_trial(options: Options, say: Say = lambda what, cycles: None) -> R
     return report
 
 
-async def _on(ground: Ground, folder: Path, options: Options, report: Report, say: Say) -> None:
+async def _run_in_environment(
+    ground: Environment, folder: Path, options: Options, report: Report, say: OnProgress
+) -> None:
     network = ground.network
     cluster = RealCluster(
         folder,
@@ -139,7 +143,7 @@ async def _on(ground: Ground, folder: Path, options: Options, report: Report, sa
         workers=2 if options.trial == LOST_HOST else 1,
     )
     streams = Streams(options.seed)
-    workload = Workload(cluster, streams, options.clients, wall_is_true=options.trial != "clock")
+    workload = Workload(cluster, streams, options.clients, clocks_are_accurate=options.trial != "clock")
     registers = RegisterLoad(cluster, streams, workload.count)
 
     def advance() -> None:
@@ -180,7 +184,7 @@ async def _on(ground: Ground, folder: Path, options: Options, report: Report, sa
         await cluster.close()
 
 
-async def _transactions(ground: Ground, folder: Path, options: Options, report: Report, say: Say) -> None:
+async def _transactions(ground: Environment, folder: Path, options: Options, report: Report, say: OnProgress) -> None:
     network = ground.network
     assert network is not None
 

@@ -24,7 +24,7 @@ DEVICE: Final = Path("/dev/net/tun")
 WAITING_MAX: Final = 20_000
 """Maximum number of delayed frames on all ports together."""
 FRAME_BYTES_MAX: Final = 2_048
-FRAMES_AT_ONCE: Final = 64
+FRAMES_PER_TURN: Final = 64
 """Maximum number of frames to read from one port in one iteration of the loop."""
 NAME_BYTES_MAX: Final = 15
 _TUNSETIFF: Final = 0x400454CA
@@ -72,7 +72,7 @@ class Switch:
     def _readable(self, port: int) -> None:
         # A device that is down, or gone with its namespace, cannot be read.
         with suppress(OSError):
-            for _ in range(FRAMES_AT_ONCE):
+            for _ in range(FRAMES_PER_TURN):
                 self._taken(port, os.read(self._files[port], FRAME_BYTES_MAX))
 
     def _taken(self, source: int, frame: bytes) -> None:
@@ -83,7 +83,7 @@ class Switch:
                 continue
             delay_s = self._delays_s.get((source, target), 0.0)
             if not delay_s:
-                self._hand_on(target, frame)
+                self._forward(target, frame)
             elif self._waiting < WAITING_MAX:
                 self._waiting += 1
                 self._loop.call_later(delay_s, self._due, target, frame)
@@ -91,9 +91,9 @@ class Switch:
     def _due(self, target: int, frame: bytes) -> None:
         self._waiting -= 1
         if not self._closed:
-            self._hand_on(target, frame)
+            self._forward(target, frame)
 
-    def _hand_on(self, target: int, frame: bytes) -> None:
+    def _forward(self, target: int, frame: bytes) -> None:
         # A device with a full queue drops frames, as real hardware does.
         with suppress(OSError):
             os.write(self._files[target], frame)

@@ -23,7 +23,7 @@ from typing import Final
 from quorate.base.errors import Unavailable
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table
-from quorate_testing.sim.transactions.scenarios import all_games
+from quorate_testing.sim.transactions.scenarios import all_scenarios
 from quorate_testing.trials.admin_client import ask
 from quorate_testing.trials.cluster import NODES, WAIT_S, RealCluster, RealNode, TrialError
 from quorate_testing.trials.dialogues import converse
@@ -50,8 +50,8 @@ class TransactionTrial:
         self._rng = streams.stream("nemesis")
         self._clients = [streams.stream("client", number) for number in range(clients)]
         self.table = Table(lambda: now_us() - began_us)
-        self._turns = all_games(self.table)
-        self._games = list(dict.fromkeys(self._turns))
+        self._turns = all_scenarios(self.table)
+        self._scenarios = list(dict.fromkeys(self._turns))
         self._issuing = True
         self._backups: list[tuple[Path, int]] = []
         """The folder and start time of each backup."""
@@ -80,9 +80,9 @@ class TransactionTrial:
         for bucket, more in zip(BUCKETS, ([], ["placement=together"]), strict=True):
             await ask(cluster.addresses()[0], cluster.password, "KV.BUCKET", bucket, "conflicts=none", *more)
         await ask(cluster.addresses()[0], cluster.password, "CONFIG", "SET", "as_redis", "yes")
-        for game in self._games:
-            if not await converse(cluster.addresses()[0], cluster.password, game.opening()):
-                raise TrialError(f"a healthy cluster does not write {game.keys}")
+        for scenario in self._scenarios:
+            if not await converse(cluster.addresses()[0], cluster.password, scenario.opening()):
+                raise TrialError(f"a healthy cluster failed to write {scenario.keys}")
 
     async def _under_faults(self, network: Namespaces, cycles: int, say: Callable[[str], None]) -> None:
         clients = [asyncio.create_task(self._client(rng)) for rng in self._clients]
@@ -224,10 +224,10 @@ class TransactionTrial:
 
     async def _audit(self, table: Table, suffix: str = "") -> None:
         deadline = time.monotonic() + WAIT_S
-        for game in self._games:
-            while not await self._ask_any(game.audit(table), suffix):
+        for scenario in self._scenarios:
+            while not await self._ask_any(scenario.audit(table), suffix):
                 if time.monotonic() > deadline:
-                    raise TrialError(f"{game.keys[:3]} cannot be read")
+                    raise TrialError(f"{scenario.keys[:3]} cannot be read")
                 await asyncio.sleep(RETRY_S)
 
     async def _ask_any(self, dialogue: Dialogue[bool], suffix: str) -> bool:

@@ -112,9 +112,9 @@ def judge_history(
         finals[stored_key] = final
         mine = writes.get(stored_key, [])
         violations += checkers.check_no_loss(mine, final, observer, bucket in LAST_WRITE_WINS)
-        violations += checkers.check_nothing_back(mine, final, observer)
+        violations += checkers.check_no_resurrection(mine, final, observer)
     violations += checkers.check_quorum_reads(history, observer, REPLICAS)
-    violations += checkers.check_answers(history, writes, observer)
+    violations += checkers.check_replies(history, writes, observer)
     violations += checkers.check_failed_never_appears(history, observer, finals)
     violations += check_sessions(history, observer, REPLICAS, finals=finals).violations
     return violations
@@ -151,7 +151,7 @@ def make_history(
         )
         for value, time_ms in answer.rows:
             candidates = candidates_of(by_value.get((stored_key, value)), value, time_ms, answer, observer)
-            read.siblings.append(_most_innocent(read, candidates, by_key, observer))
+            read.siblings.append(_consistent_candidate(read, candidates, by_key, observer))
         reads.append(read)
     return History(writes=writes, reads=reads)
 
@@ -166,7 +166,7 @@ def candidates_of(
     return found or [Sibling(*NEVER_STORED, time_ms << 16, value)]
 
 
-def _most_innocent(
+def _consistent_candidate(
     read: ReadEntry,
     candidates: Sequence[Sibling],
     writes: Mapping[bytes, Sequence[WriteEntry]],
@@ -177,6 +177,6 @@ def _most_innocent(
         alone = ReadEntry(
             read.storage_key, read.r, read.invoked_us, read.completed_us, read.clock, [candidate], wall_ms=read.wall_ms
         )
-        if not checkers.check_answers(History(reads=[alone]), writes, observer):
+        if not checkers.check_replies(History(reads=[alone]), writes, observer):
             return candidate
     return candidates[-1]

@@ -76,10 +76,11 @@ class Answer(msgspec.Struct):
 class Workload:
     """All clients and their history."""
 
-    def __init__(self, cluster: RealCluster, streams: Streams, clients: int, wall_is_true: bool) -> None:
-        """`wall_is_true` means that no node's clock is shifted, so this machine's clock decides what has expired."""
+    def __init__(self, cluster: RealCluster, streams: Streams, clients: int, clocks_are_accurate: bool) -> None:
+        """`clocks_are_accurate` means that no node's clock is shifted, so this machine's clock decides what has
+        expired."""
         self.cluster = cluster
-        self.wall_is_true = wall_is_true
+        self.clocks_are_accurate = clocks_are_accurate
         self.writes: list[WriteEntry] = []
         self.answers: list[Answer] = []
         self.counts: dict[str, int] = {}
@@ -168,7 +169,7 @@ class Workload:
     ) -> str:
         """Record the reply to KV.GET for the client `session`, and return its context."""
         token, rows = reply
-        wall_ms = time.time_ns() // 1_000_000 - (now_us() - invoked_us) // 1000 - 1 if self.wall_is_true else 0
+        wall_ms = time.time_ns() // 1_000_000 - (now_us() - invoked_us) // 1000 - 1 if self.clocks_are_accurate else 0
         self.answers.append(
             Answer(
                 bucket,

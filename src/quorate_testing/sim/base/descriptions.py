@@ -57,7 +57,7 @@ _ACTIONS.update({PATCH: "patch", KEEP_EXPIRY: "keep lifetime"})
 _ACTIONS.update({SWAP_EXPIRY: "swap lifetime", GET_AND_EXPIRE: "get and expire", RESCORE: "rescore"})
 _ACTIONS.update({ASSIGN_EXPIRING: "assign with TTL", DROP_EXPIRED: "drop expired"})
 _CONDITIONS = {IF_ABSENT: "if absent", IF_PRESENT: "if present", IF_UNCHANGED: "if unchanged"}
-_UNTOLD = frozenset(
+_OMITTED_FIELDS = frozenset(
     {
         "id",
         "remaining_ms",
@@ -138,7 +138,7 @@ def describe_message(message: PeerMessage) -> str:
     parts += [f"digest …{digest & 0xFFFF:04x}"] if isinstance(digest, int) else []
     for name in message.__struct_fields__:
         value = getattr(message, name)
-        if name not in _UNTOLD and value not in (0, "", b"", [], None):
+        if name not in _OMITTED_FIELDS and value not in (0, "", b"", [], None):
             parts.append(f"{name}={_short(value)}")
     return " ".join(parts)
 

@@ -29,7 +29,7 @@ DETACHED: Final = "detached volume"
 PROPERTIES: Final = "properties"
 REGION_CUT: Final = "region cut"
 REGION_DOWN: Final = "region down"
-OF_REGIONS: Final = (REGION_CUT, REGION_DOWN)
+REGION_KINDS: Final = (REGION_CUT, REGION_DOWN)
 """These faults need a cluster with several regions."""
 
 KINDS: Final = (
@@ -65,12 +65,12 @@ KINDS: Final = (
     ALL_SET_BACK,
     DETACHED,
     PROPERTIES,
-    *OF_REGIONS,
+    *REGION_KINDS,
 )
 """The kinds that a run chooses from by default."""
-OF_HOSTS: Final = (BLACKOUT, REBOOT_TWO, SLOW_HOST, LOST_HOST)
-ALL_KINDS: Final = (*KINDS, BAD_BLOCK, FAILOVER, *OF_HOSTS)
-SETS: Final = {"none": (), "default": KINDS, "hosts": OF_HOSTS}
+HOST_KINDS: Final = (BLACKOUT, REBOOT_TWO, SLOW_HOST, LOST_HOST)
+ALL_KINDS: Final = (*KINDS, BAD_BLOCK, FAILOVER, *HOST_KINDS)
+SETS: Final = {"none": (), "default": KINDS, "hosts": HOST_KINDS}
 """Names that `--faults` accepts for several kinds at once."""
 
 

@@ -148,7 +148,7 @@ class History(msgspec.Struct):
                 written = [write for write in self.writes if write.region == region and write.invoked_us < joined_us]
                 parts.append(msgspec.structs.replace(self, writes=written, reads=former))
             writes = [
-                write if write.region == region else _from_elsewhere(write)
+                write if write.region == region else _as_seen_in_other_regions(write)
                 for write in self.writes
                 if (write.region == region and write.invoked_us >= joined_us)
                 or write.everywhere
@@ -163,7 +163,7 @@ class History(msgspec.Struct):
         return any(losses and losses[-1] >= time_us for losses in (self.losses_us, self.key_losses_us.get(storage_key)))
 
 
-def _from_elsewhere(write: WriteEntry) -> WriteEntry:
+def _as_seen_in_other_regions(write: WriteEntry) -> WriteEntry:
     """Return a w=each write as other regions see it: stored on a majority, regardless of the writer's w."""
     acks = [msgspec.structs.replace(ack, write_replicas=0) for ack in write.acks]
     return msgspec.structs.replace(write, w=min(write.w, MAJORITY), acks=acks, session=0)

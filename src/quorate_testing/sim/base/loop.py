@@ -105,7 +105,7 @@ class Process:
         """Number of callbacks until a scheduled fault hits this process. 0 if none is scheduled."""
         self._explosion: Callback | None = None
 
-    def light_fuse(self, callbacks: int, explosion: Callback) -> None:
+    def call_before_callback(self, callbacks: int, explosion: Callback) -> None:
         """Call `explosion` just before this process runs its callback number `callbacks`, counted from 1.
 
         Iterations of the loop take no virtual time. So a crash at a random time never falls between two of them, but a

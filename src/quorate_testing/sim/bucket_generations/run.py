@@ -35,7 +35,7 @@ from quorate_testing.sim.bucket_generations.single_keys import ANSWERED_WITHIN_M
 from quorate_testing.sim.checks.hash_trees import check_all_trees
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.cluster.swarm import durability_of
-from quorate_testing.sim.faults.context import Scene, Stakes
+from quorate_testing.sim.faults.context import FaultContext, WorkloadData
 from quorate_testing.sim.faults.hosts import HostFaults
 from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.processes import ProcessFaults
@@ -77,8 +77,8 @@ class BucketSimulation:
             layout=Layout(16),
             slow_reads=has_slow_reads(streams, options),
         )
-        stakes = Stakes(History(), dict, [], lambda rng: rng.choice(self.names()))
-        self._scene = Scene(self.cluster, stakes, streams, self.trace, options.skipped)
+        stakes = WorkloadData(History(), dict, [], lambda rng: rng.choice(self.names()))
+        self._scene = FaultContext(self.cluster, stakes, streams, self.trace, options.skipped)
         self._links = LinkFaults(self._scene)
         processes = ProcessFaults(self._scene)
         hosts = HostFaults(self._scene, processes)
@@ -109,7 +109,7 @@ class BucketSimulation:
             for number in range(1, 1 + math.ceil(self.options.seconds / SECONDS_PER_ROUND)):
                 self._round(number)
             self._requesting = False
-            self._wait(lambda: not self._dropped_records(), "records of a dropped bucket generation stay")
+            self._wait(lambda: not self._dropped_records(), "records of a dropped bucket generation were not deleted")
             self._check_single_keys()
             self._violations += check_all_trees(self.cluster)
         except Stuck as stuck:
@@ -139,11 +139,11 @@ class BucketSimulation:
         staged = self._load(number) if order == "load" else 0
         cut_off = self._minority() if "partition" in self.options.faults and rng.chance(0.5) else []
         behind_ms = rng.choice((0, CLOCK_BEHIND_MS)) if cut_off else 0
-        self._separate(cut_off, number, behind_ms)
+        self._partition(cut_off, number, behind_ms)
         if not cut_off:
-            self._disturb(number)
+            self._inject_fault(number)
         self._single_keys.write_alone(cut_off, BUCKET, b"before %d" % number, stays=False)
-        self._pass(rng.uniform(10, 300) + (ANSWERED_WITHIN_MS if cut_off else 0))
+        self._advance(rng.uniform(10, 300) + (ANSWERED_WITHIN_MS if cut_off else 0))
         present = model.periods[-1]
         edition = self._previous if order == "rollback" and self._previous is not None else number
         self._previous = None if order == "delete" else present.edition
@@ -153,21 +153,21 @@ class BucketSimulation:
         if self._returned_us < math.inf:
             self._write_late(cut_off, number)
         version = self._entry().changed
-        self._wait(lambda: self._behind(version) <= 1, "the members do not adopt the ring")
+        self._wait(lambda: self._members_behind(version) <= 1, "the members do not adopt the ring")
         present.ended_us = min(self._returned_us, self.loop.now_us)
-        self._wait(lambda: not self._scene.running, "the faults do not end")
+        self._wait(lambda: not self._scene.running, "the faults did not end")
         self._heal()
         self._check_single_keys()
         for member in cut_off:
             self.cluster.jump(member, behind_ms)
         self._single_keys.delete_other_buckets(number, self._wait)
-        self._pass(rng.choice((100.0, 1_500.0)))
+        self._advance(rng.choice((100.0, 1_500.0)))
 
     def _write_late(self, members: list[int], round_: int) -> None:
         self._single_keys.write_alone(members, BUCKET, b"after %d" % round_, stays=True)
         self._single_keys.count_alone(members, BUCKET, round_)
         if members and self._rng.chance(0.5):
-            self._pass(ANSWERED_WITHIN_MS)
+            self._advance(ANSWERED_WITHIN_MS)
             self.cluster.kill(members[0])
 
     def _check_single_keys(self) -> None:
@@ -194,7 +194,7 @@ class BucketSimulation:
                 node.change_bucket_epoch(BUCKET, step, before.changed if step == "rollback" else staged, returned)
 
         self._operator.order(give)
-        self._wait(lambda: not self._operator.pending and is_decided(), "an order is never done")
+        self._wait(lambda: not self._operator.pending and is_decided(), "an operator's change did not finish")
 
     def _entry(self) -> Entry:
         return self.cluster.rings.newest.metadata.bucket_epochs.entry(BUCKET)
@@ -211,7 +211,7 @@ class BucketSimulation:
         self._wait(lambda: not self._operator.pending, "a load is never stored")
         return staged
 
-    def _behind(self, version: int) -> int:
+    def _members_behind(self, version: int) -> int:
         for number, machine in self.cluster.machines.items():
             if machine.node is not None:
                 self._versions[number] = machine.node.view.version
@@ -256,13 +256,13 @@ class BucketSimulation:
         numbers = sorted(self.cluster.machines)
         return sorted(self._rng.sample(numbers, (len(numbers) - 1) // 2))
 
-    def _separate(self, side: list[int], round_: int, behind_ms: int) -> None:
+    def _partition(self, side: list[int], round_: int, behind_ms: int) -> None:
         """Cut off these members and set back their clocks, for long enough that an order may be done without them."""
         if not side:
             return
         numbers = sorted(self.cluster.machines)
         self._single_keys.count_together(side, BUCKET, round_)
-        self._pass(ANSWERED_WITHIN_MS)
+        self._advance(ANSWERED_WITHIN_MS)
         for member in side:
             self.cluster.jump(member, -behind_ms)
         self._scene.running = True
@@ -272,7 +272,7 @@ class BucketSimulation:
             self.cluster.network.block(other, one)
         self.loop.after_ms(SEPARATED_MS, self._end_faults)
 
-    def _disturb(self, number: int) -> None:
+    def _inject_fault(self, number: int) -> None:
         kinds = [kind for kind in FAULTS if kind in self.options.faults]
         self._scene.running = True
         for place in range(self._rng.below(3) if kinds else 0):
@@ -291,9 +291,11 @@ class BucketSimulation:
     def _heal(self) -> None:
         cluster = self.cluster
         self._end_faults()
-        self._wait(lambda: cluster.whole() and not self._behind(cluster.ring.version), "the cluster does not heal")
+        self._wait(
+            lambda: cluster.whole() and not self._members_behind(cluster.ring.version), "the cluster did not recover"
+        )
 
-    def _pass(self, delay_ms: float) -> None:
+    def _advance(self, delay_ms: float) -> None:
         self.loop.run_until(self.loop.now_us + int(1000 * delay_ms))
 
     def _wait(self, condition: Callable[[], bool], problem: str) -> None:
@@ -301,4 +303,4 @@ class BucketSimulation:
         while not condition():
             if self.loop.now_us > limit_us:
                 raise Stuck(problem)
-            self._pass(5)
+            self._advance(5)

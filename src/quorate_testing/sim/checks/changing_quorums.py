@@ -11,10 +11,10 @@ from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import Ack, History, ReadEntry, Violation, WriteEntry, covers
 from quorate_testing.sim.checks.not_found import between
 from quorate_testing.sim.observers.observer import Observer
-from quorate_testing.sim.observers.tombstones import Graves
+from quorate_testing.sim.observers.tombstones import CollectedTombstones
 
 
-def check_changing_buckets(history: History, observer: Observer, graves: Graves) -> list[Violation]:
+def check_changing_buckets(history: History, observer: Observer, tombstones: CollectedTombstones) -> list[Violation]:
     """Return the stale reads among requests that used their bucket's r and w."""
     acks: dict[bytes, list[tuple[WriteEntry, Ack]]] = {}
     for write in history.writes:
@@ -34,7 +34,7 @@ def check_changing_buckets(history: History, observer: Observer, graves: Graves)
                 continue
             dots = observer.acked_dots(write, ack.clock)
             known = len(dots) != 1 or covers(read.clock, dots[0])
-            if not known and not graves.excuses(read.storage_key, dots[0], read.completed_us):
+            if not known and not tombstones.excuses(read.storage_key, dots[0], read.completed_us):
                 violations.append(_violation(read, write, ack))
     return violations
 

@@ -13,7 +13,8 @@
 - failed-write: A write that was reported as not done never appears on a disk or in a reply. Every returned value was
   written to that key under that dot.
 
-Collected siblings count as surviving for lost-write (`Graves.with_collected`), and are exempt from stale-read.
+Collected siblings count as surviving for lost-write (`CollectedTombstones.with_collected`), and are exempt from
+stale-read.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ from quorate_testing.sim.base.history import (
     same_event,
 )
 from quorate_testing.sim.observers.observer import Observer
-from quorate_testing.sim.observers.tombstones import Graves
+from quorate_testing.sim.observers.tombstones import CollectedTombstones
 
 NOTHING = Record({}, [])
 _NAMED_FOR_MS = REQUEST_TIMEOUT_MAX_MS + CLOCK_SKEW_MAX_MS
@@ -101,13 +102,15 @@ def check_no_loss(
         for ack in write.acks if write.w >= w_min else []:
             dots = observer.acked_dots(write, ack.clock)
             if not dots:
-                lost = _lost_unseen(ack.clock, final, beatable or any(other.context is None for other in writes))
+                lost = _replaced_before_stored(
+                    ack.clock, final, beatable or any(other.context is None for other in writes)
+                )
             else:
                 lost = not any(
                     dot in standing
                     or (
                         covers(final.clock, dot)
-                        and (accounted or (beatable and _beaten(write.storage_key, dot, final, observer)))
+                        and (accounted or (beatable and _lost_to_later_write(write.storage_key, dot, final, observer)))
                     )
                     for dot in dots
                 )
@@ -126,7 +129,7 @@ def _may_have_acted(write: WriteEntry, final: Record, observer: Observer) -> boo
     return not dots or any(covers(final.clock, dot) for dot in dots)
 
 
-def _lost_unseen(acked: VersionVector, final: Record, may_be_unseen: bool) -> bool:
+def _replaced_before_stored(acked: VersionVector, final: Record, may_be_unseen: bool) -> bool:
     """True if an acknowledged event never reached a disk, because it was replaced within one turn of its coordinator.
 
     That needs another write that saw it there, or last-write-wins. The final clock then still covers it.
@@ -134,7 +137,7 @@ def _lost_unseen(acked: VersionVector, final: Record, may_be_unseen: bool) -> bo
     return not may_be_unseen or any(not covers(final.clock, dot) for dot in acked.items())
 
 
-def _beaten(storage_key: bytes, dot: Dot, final: Record, observer: Observer) -> bool:
+def _lost_to_later_write(storage_key: bytes, dot: Dot, final: Record, observer: Observer) -> bool:
     """True if a later event in the final clock beat `dot` by its timestamp."""
     dots = observer.dots[storage_key]
     mine = dots[dot]
@@ -146,7 +149,7 @@ def _beaten(storage_key: bytes, dot: Dot, final: Record, observer: Observer) -> 
     )
 
 
-def check_nothing_back(writes: Sequence[WriteEntry], final: Record, observer: Observer) -> list[Violation]:
+def check_no_resurrection(writes: Sequence[WriteEntry], final: Record, observer: Observer) -> list[Violation]:
     """Check that no value of one key reappears after an acknowledged write replaced it."""
     violations = []
     for write in writes:
@@ -156,7 +159,8 @@ def check_nothing_back(writes: Sequence[WriteEntry], final: Record, observer: Ob
         for context in contexts_of(write, observer) if write.context is not None else []:
             violations += [
                 Violation(
-                    Check.RESURRECTION, f"write {_name(write)} replaced {_show(sibling)}, which is back; final: {final}"
+                    Check.RESURRECTION,
+                    f"write {_name(write)} replaced {_show(sibling)}, which has reappeared; final: {final}",
                 )
                 for sibling in final.siblings
                 if covers(context, sibling.dot) and sibling.dot not in own
@@ -164,7 +168,7 @@ def check_nothing_back(writes: Sequence[WriteEntry], final: Record, observer: Ob
     return violations
 
 
-def check_nothing_written_again(writes: Sequence[WriteEntry], observer: Observer) -> list[Violation]:
+def check_no_value_rewritten(writes: Sequence[WriteEntry], observer: Observer) -> list[Violation]:
     """Check that no value of one key was rewritten: it has at most two versions for each attempt by a client.
 
     An extra version comes from a node that read the value and wrote it again, which can undo its replacement. With an
@@ -174,7 +178,7 @@ def check_nothing_written_again(writes: Sequence[WriteEntry], observer: Observer
     return [
         Violation(
             Check.RESURRECTION,
-            f"write {_name(write)} was put again by nobody who was asked to: {observer.dots_of(write)}",
+            f"write {_name(write)} has more versions than its client's attempts explain: {observer.dots_of(write)}",
         )
         for write in writes
         if not (write.operation or write.delete)
@@ -206,13 +210,13 @@ def _show_body(body: bytes | None) -> str:
     return "nothing" if body is None else body.hex()
 
 
-def check_answers(
+def check_replies(
     history: History, writes: Mapping[bytes, Sequence[WriteEntry]], observer: Observer
 ) -> list[Violation]:
     """Check that no reply contained a replaced or expired value."""
     violations = []
     killers: dict[tuple[bytes, Dot], list[Dot]] = {}
-    replacing = {key: _replacing(mine, observer) for key, mine in writes.items()}
+    replacing = {key: _replacing_contexts(mine, observer) for key, mine in writes.items()}
     for read in history.reads:
         for sibling in read.siblings:
             if 0 < sibling.expiry_ms <= read.wall_ms:
@@ -220,7 +224,7 @@ def check_answers(
                 violations.append(Violation(Check.RESURRECTION, f"{message} {read.wall_ms} by every clock"))
             place = (read.storage_key, sibling.dot)
             if place not in killers:
-                killers[place] = _killers(replacing.get(read.storage_key, ()), sibling.dot)
+                killers[place] = _replacing_dots(replacing.get(read.storage_key, ()), sibling.dot)
             known = [dot for dot in killers[place] if covers(read.clock, dot)]
             if known:
                 message = f"{read.storage_key!r} was answered with {_show(sibling)}, although the read knew"
@@ -232,13 +236,13 @@ def check_answers(
     return violations
 
 
-def _replacing(writes: Sequence[WriteEntry], observer: Observer) -> list[tuple[VersionVector, list[Dot]]]:
+def _replacing_contexts(writes: Sequence[WriteEntry], observer: Observer) -> list[tuple[VersionVector, list[Dot]]]:
     """Return (context, own dots) for each write with an explicit context. Writes without one are omitted, because the
     disks show only roughly what a coordinator saw: several puts of one turn reach them as one record."""
     return [(write.context, observer.dots_of(write)) for write in writes if write.context is not None]
 
 
-def _killers(replacing: Sequence[tuple[VersionVector, list[Dot]]], dot: Dot) -> list[Dot]:
+def _replacing_dots(replacing: Sequence[tuple[VersionVector, list[Dot]]], dot: Dot) -> list[Dot]:
     """Return the dots of all writes that replaced `dot`. A record that covers one of them must not contain `dot`."""
     actor, counter = dot  # Read once: this is the innermost loop of all checks.
     return [
@@ -246,10 +250,10 @@ def _killers(replacing: Sequence[tuple[VersionVector, list[Dot]]], dot: Dot) -> 
     ]
 
 
-def check_no_attempt_back(history: History) -> list[Violation]:
+def check_no_retry_in_replies(history: History) -> list[Violation]:
     """Check that no reply contains both a put and a retry of a write that the put replaced.
 
-    Later writes inherit a limited number of operation ids, so `check_no_attempt_left` checks those.
+    Later writes inherit a limited number of operation ids, so `check_no_retry_in_final_record` checks those.
     """
     read_before = {(write.storage_key, write.value): write.shown for write in history.writes if not write.delete}
     return [
@@ -260,13 +264,13 @@ def check_no_attempt_back(history: History) -> list[Violation]:
         for read in history.reads
         for put in read.siblings
         for seen in read_before.get((read.storage_key, put.value), ())
-        if _must_name(put, seen)
+        if _must_record_operation_id(put, seen)
         for back in read.siblings
         if back.operation == seen.operation
     ]
 
 
-def check_no_attempt_left(writes: Sequence[WriteEntry], final: Record) -> list[Violation]:
+def check_no_retry_in_final_record(writes: Sequence[WriteEntry], final: Record) -> list[Violation]:
     """Check that the final record has no retry beside a put that descends from the retry's replacement."""
     read_before = {write.value: write.shown for write in writes if write.acks and not write.delete}
     shown, violations = live_siblings(final, 0), []
@@ -287,14 +291,14 @@ def check_no_attempt_left(writes: Sequence[WriteEntry], final: Record) -> list[V
     return violations
 
 
-def _must_name(put: Sibling, seen: Sibling) -> bool:
+def _must_record_operation_id(put: Sibling, seen: Sibling) -> bool:
     """True if `put` must record the operation id of `seen`: `seen` was recent, and `put` has room for the id."""
     has_room = len(put.ended) < ENDED_MAX or sum(map(names_operation, put.ended)) < READ_OPERATIONS_MIN
     return seen.operation != 0 and has_room and put.time - seen.time < _NAMED_FOR_MS << LOGICAL_BITS
 
 
 def check_quorum_reads(
-    history: History, observer: Observer, n: int, graves: Graves | None = None, quorum_min: int = 1
+    history: History, observer: Observer, n: int, tombstones: CollectedTombstones | None = None, quorum_min: int = 1
 ) -> list[Violation]:
     """Check the whole history for stale reads, in one pass by time. Ignores an r or w below `quorum_min`.
 
@@ -316,7 +320,7 @@ def check_quorum_reads(
             floors = {(key, w): floor for (key, w), floor in floors.items() if (lost and key != lost) or w > w_max}
         elif kind == ACK:
             write, ack = history.writes[index], history.writes[index].acks[turn]
-            if write.strict and ack.invoked_us > _last_excuse_us(write, lost_us):
+            if write.strict and ack.invoked_us > _last_loss_us(write, lost_us):
                 floor = floors.setdefault((write.storage_key, write.w), {})
                 dots = observer.acked_dots(write, ack.clock)
                 if len(dots) == 1:
@@ -333,7 +337,7 @@ def check_quorum_reads(
                 missed = [
                     dot
                     for dot in floors.get((read.storage_key, w), {}).items()
-                    if not covers(read.clock, dot) and not _excused(read, dot, graves)
+                    if not covers(read.clock, dot) and not _excused(read, dot, tombstones)
                 ]
                 if missed:
                     violations.append(
@@ -346,7 +350,7 @@ def check_quorum_reads(
     return violations
 
 
-def _last_excuse_us(write: WriteEntry, lost_us: Mapping[tuple[bytes, int], int]) -> int:
+def _last_loss_us(write: WriteEntry, lost_us: Mapping[tuple[bytes, int], int]) -> int:
     """Return the last time at which a permitted fault may have destroyed `write`."""
     places = [(lost, w_max) for lost, w_max in lost_us if lost in (b"", write.storage_key) and write.w <= w_max]
     return max((lost_us[place] for place in places), default=-1)
@@ -369,8 +373,8 @@ def _events_in_order(history: History, damages: list[tuple[int, bytes]]) -> list
     return sorted(events)
 
 
-def _excused(read: ReadEntry, dot: Dot, graves: Graves | None) -> bool:
-    return graves is not None and graves.excuses(read.storage_key, dot, read.completed_us)
+def _excused(read: ReadEntry, dot: Dot, tombstones: CollectedTombstones | None) -> bool:
+    return tombstones is not None and tombstones.excuses(read.storage_key, dot, read.completed_us)
 
 
 def check_failed_never_appears(history: History, observer: Observer, finals: Mapping[bytes, Record]) -> list[Violation]:
@@ -396,7 +400,8 @@ def check_failed_never_appears(history: History, observer: Observer, finals: Map
             if found is None:
                 violations.append(
                     Violation(
-                        Check.FAILED_WRITE, f"{key!r} was answered with {_show(sibling)}, which nobody wrote there"
+                        Check.FAILED_WRITE,
+                        f"{key!r} was answered with {_show(sibling)}, which was never written to this key",
                     )
                 )
             elif found.outcome == FAILED:
@@ -426,7 +431,7 @@ def check_listings(
         for key, stored_key in known.items():
             verdict = _must_be_listed(listing, writes[stored_key], history, observer, n)
             if verdict is not None and verdict != (key in listed):
-                wrong = "was not listed, and stands" if verdict else "was listed, and is gone"
+                wrong = "exists, but was not listed" if verdict else "was listed, but is deleted or expired"
                 message = f"{listing.bucket!r} {key!r} {wrong}; the listing ended at {listing.completed_us} µs"
                 violations.append(Violation(Check.LISTING, message))
     return violations

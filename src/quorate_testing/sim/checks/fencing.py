@@ -15,7 +15,7 @@ from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.cluster.cluster import Cluster, Machine
 
 FENCED_WITHIN_MS = 5_000
-NAMES_OF_THE_DISK = ("ENOSPC", "EIO", "EROFS", "disk")
+DISK_REASONS = ("ENOSPC", "EIO", "EROFS", "disk")
 
 
 class FenceCheck:
@@ -50,7 +50,7 @@ class FenceCheck:
                 self._expect(machine, incarnation, max(process.paused_until_us, self._cluster.loop.now_us), error)
                 return
             reason = machine.node.read_only_mode.reason if machine.node is not None else ""
-            if any(name in reason for name in NAMES_OF_THE_DISK):
+            if any(name in reason for name in DISK_REASONS):
                 self.fenced += 1
                 return
             why = f"{FENCED_WITHIN_MS} ms after its disk failed: {error or 'it is full'}"

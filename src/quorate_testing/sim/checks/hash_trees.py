@@ -46,7 +46,7 @@ def check_trees(number: int, node: Node, disk: Disk, when: str) -> list[Violatio
                 continue
             held, right = trees.tree(partition, n), expected.get((partition, n), nothing)
             if held.leaves != right.leaves or held.root != right.root or trees.root(partition, n) != right.root:
-                message = f"n{number}, {when}: the tree of partition {partition} and n={n} is not what its records make"
+                message = f"n{number}, {when}: the tree of partition {partition} and n={n} does not match its records"
                 violations.append(Violation(Check.HASH_TREES, message))
     return violations
 

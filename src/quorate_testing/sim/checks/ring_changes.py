@@ -27,7 +27,7 @@ def check_quorums(cluster: Cluster, history: History) -> list[Violation]:
             if ack.invoked_us <= lost_us or history.lost_since(write.storage_key, ack.invoked_us):
                 continue
             dots = cluster.observer.acked_dots(write, ack.clock)
-            if len(dots) != 1 or cluster.graves.excuses(write.storage_key, dots[0], cluster.loop.now_us):
+            if len(dots) != 1 or cluster.tombstones.excuses(write.storage_key, dots[0], cluster.loop.now_us):
                 continue
             replicas = cluster.replicas(write.storage_key, write.region)
             if cluster.machines[replicas[0]].own.region != write.region:

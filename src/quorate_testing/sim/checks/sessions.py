@@ -42,7 +42,7 @@ from quorate.dynamo.versions.version_vectors import descends, end_of_block, join
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import History, ReadEntry, Violation, WriteEntry, covers
 from quorate_testing.sim.observers.observer import Observer
-from quorate_testing.sim.observers.tombstones import Graves
+from quorate_testing.sim.observers.tombstones import CollectedTombstones
 
 READ_YOUR_WRITES: Final = Check.READ_YOUR_WRITES
 MONOTONIC_READS: Final = Check.MONOTONIC_READS
@@ -66,19 +66,19 @@ def check_sessions(
     history: History,
     observer: Observer,
     n: int,
-    graves: Graves | None = None,
+    tombstones: CollectedTombstones | None = None,
     quorum_min: int = 1,
     finals: Mapping[bytes, Record] | None = None,
 ) -> SessionFindings:
     """Check all four guarantees over a whole history.
 
-    `n` is the number of replicas, `graves` has the collected siblings, and `finals` the final record of each key. Reads
-    and writes with an r or w below `quorum_min` are exempt. A `quorum_min` above 1 means that the membership may have
-    changed.
+    `n` is the number of replicas, `tombstones` has the collected siblings, and `finals` the final record of each key.
+    Reads and writes with an r or w below `quorum_min` are exempt. A `quorum_min` above 1 means that the membership may
+    have changed.
     """
     findings = SessionFindings()
     for part in history.by_region():
-        _Quorums(part, observer, n, graves, quorum_min, findings).check()
+        _Quorums(part, observer, n, tombstones, quorum_min, findings).check()
     _Causality(history, observer, findings).check(finals or {})
     return findings
 
@@ -135,13 +135,13 @@ class _Quorums:
         history: History,
         observer: Observer,
         n: int,
-        graves: Graves | None,
+        tombstones: CollectedTombstones | None,
         quorum_min: int,
         findings: SessionFindings,
     ) -> None:
         self._history = history
         self._n = n
-        self._graves = graves
+        self._tombstones = tombstones
         self._quorum_min = quorum_min
         self._changing = quorum_min > 1
         self._findings = findings
@@ -149,7 +149,7 @@ class _Quorums:
         self._any_losses = _Losses([*history.losses_us, *history.unsynced_losses_us], history.key_losses_us)
         self._acked: dict[tuple[bytes, int], dict[Actor, _AckedDots]] = {}
         """For each (storage key, w), the dots that were acknowledged with at least this w, by actor."""
-        self._courses: dict[tuple[int, bytes], list[tuple[int, int, int]]] = {}
+        self._timelines: dict[tuple[int, bytes], list[tuple[int, int, int]]] = {}
         """For each (session, storage key), the (time, kind, index) of its strict reads and acknowledgements."""
         self._own: list[tuple[int, int, Dot]] = []
         """(w, when it was invoked, dot) of all strict acknowledgements."""
@@ -159,7 +159,7 @@ class _Quorums:
         found: dict[tuple[bytes, int], dict[Actor, list[tuple[int, int, int]]]] = {}
         for index, read in enumerate(self._history.reads):
             if read.strict and read.session and read.r >= self._quorum_min:
-                self._courses.setdefault((read.session, read.storage_key), []).append((read.invoked_us, _READ, index))
+                self._timelines.setdefault((read.session, read.storage_key), []).append((read.invoked_us, _READ, index))
         for write in self._history.writes:
             if not write.strict or not write.acks or write.w < self._quorum_min:
                 continue
@@ -167,7 +167,7 @@ class _Quorums:
             places = [
                 found.setdefault((write.storage_key, w), {}) for w in range(max(1, self._quorum_min), write.w + 1)
             ]
-            course = self._courses.setdefault((write.session, write.storage_key), []) if write.session else []
+            course = self._timelines.setdefault((write.session, write.storage_key), []) if write.session else []
             for ack in write.acks:
                 known = [dot for dot in dots if covers(ack.clock, dot)]
                 if len(known) != 1:
@@ -183,12 +183,12 @@ class _Quorums:
         }
 
     def check(self) -> None:
-        for (_, key), course in self._courses.items():
+        for (_, key), course in self._timelines.items():
             if len(course) > 1:
                 course.sort()
-                self._follow(key, course)
+                self._check_session(key, course)
 
-    def _follow(self, key: bytes, course: list[tuple[int, int, int]]) -> None:
+    def _check_session(self, key: bytes, course: list[tuple[int, int, int]]) -> None:
         """Check one session's operations on one key. `own` has its writes since the last loss, by w. `seen` has all
         that it read, and `sure` what it read since unacknowledged data may last have been lost."""
         own: dict[int, VersionVector] = {}
@@ -210,16 +210,16 @@ class _Quorums:
                 continue
             self._check_own(read, own)
             self._check_acked(read, seen, loss_us)
-            _grow(seen, read.clock)
+            _join_into(seen, read.clock)
             if self._changing:
                 continue
             loss_us = _last_us(any_losses_us, until_us)
             if loss_us > sure_loss_us:
                 sure, sure_loss_us = {}, loss_us
             if sure and read.r >= self._n:
-                self._check_sure(read, sure)
+                self._check_read_of_all_replicas(read, sure)
             if loss_us < read.invoked_us:
-                _grow(sure, read.clock)
+                _join_into(sure, read.clock)
 
     def _check_own(self, read: ReadEntry, own: Mapping[int, VersionVector]) -> None:
         for w, floor in own.items():
@@ -229,7 +229,7 @@ class _Quorums:
             missed = self._missed(read, floor)
             if missed:
                 text = f"its session wrote {missed} before, acknowledged with w={w}"
-                self._found(READ_YOUR_WRITES, read, text)
+                self._report(READ_YOUR_WRITES, read, text)
 
     def _check_acked(self, read: ReadEntry, seen: VersionVector, loss_us: int) -> None:
         """Check that `read` covers the acknowledged writes that the session has already seen."""
@@ -245,28 +245,28 @@ class _Quorums:
         self._findings.pairs[MONOTONIC_READS] += bool(floor)
         missed = self._missed(read, floor)
         if missed:
-            self._found(MONOTONIC_READS, read, f"its session had read {missed} before, which were acknowledged")
+            self._report(MONOTONIC_READS, read, f"its session had read {missed} before, which were acknowledged")
 
-    def _check_sure(self, read: ReadEntry, sure: VersionVector) -> None:
+    def _check_read_of_all_replicas(self, read: ReadEntry, sure: VersionVector) -> None:
         self._findings.pairs[MONOTONIC_READS] += 1
         missed = self._missed(read, sure)
         if missed:
-            self._found(MONOTONIC_READS, read, f"its session had read {missed} before, and now asked all replicas")
+            self._report(MONOTONIC_READS, read, f"its session had read {missed} before, and now asked all replicas")
 
     def _missed(self, read: ReadEntry, floor: VersionVector) -> list[Dot]:
-        clock, graves = read.clock, self._graves
+        clock, tombstones = read.clock, self._tombstones
         missed = [dot for dot in floor.items() if clock.get(dot[0], 0) < dot[1]]
-        if missed and graves is not None:
-            missed = [dot for dot in missed if not graves.excuses(read.storage_key, dot, read.completed_us)]
+        if missed and tombstones is not None:
+            missed = [dot for dot in missed if not tombstones.excuses(read.storage_key, dot, read.completed_us)]
         return missed
 
-    def _found(self, guarantee: str, read: ReadEntry, text: str) -> None:
+    def _report(self, guarantee: str, read: ReadEntry, text: str) -> None:
         message = f"a read of {read.storage_key!r} by session {read.session} with r={read.r}, from {read.invoked_us}"
         message += f" to {read.completed_us} µs, knows only {read.clock}, and {text}"
         self._findings.violations.append(Violation(guarantee, message))
 
 
-def _grow(floor: VersionVector, clock: VersionVector) -> None:
+def _join_into(floor: VersionVector, clock: VersionVector) -> None:
     """Join `clock` into `floor`."""
     for actor, counter in clock.items():
         if floor.get(actor, 0) < counter:
@@ -355,11 +355,11 @@ class _Causality:
                 if past.get(sibling.actor, 0) >= sibling.counter and sibling not in replaced:
                     replaced.append(sibling)
         for wrong in [*replaced, None] if ignorant else replaced:
-            self._blame((key, clock, where, completed_us), wrong)
+            self._report_missing_past((key, clock, where, completed_us), wrong)
         self._findings.pairs[MONOTONIC_WRITES] += from_puts
         self._findings.pairs[WRITES_FOLLOW_READS] += events - from_puts
 
-    def _blame(self, answer: tuple[bytes, VersionVector, str, int], shown: Sibling | None) -> None:
+    def _report_missing_past(self, answer: tuple[bytes, VersionVector, str, int], shown: Sibling | None) -> None:
         """Report, once for each guarantee, an event whose past the reply lacks, or that had replaced a `shown`
         sibling."""
         key, clock, where = answer[:3]
@@ -378,7 +378,7 @@ class _Causality:
                     text = f"does not know {missed}"
                 if wrong and source not in blamed:
                     blamed.append(source)
-                    self._found(write, answer, text)
+                    self._report(write, answer, text)
         assert blamed, "what the joined past covers, the context of some event covers"
 
     def _missed(self, key: bytes, clock: VersionVector, past: VersionVector, where: str) -> list[Dot]:
@@ -397,7 +397,7 @@ class _Causality:
             if not any((actor, later) in dots for later in range(counter + 1, end_of_block(counter) + 1))
         ]
 
-    def _found(self, write: WriteEntry, answer: tuple[bytes, VersionVector, str, int], text: str) -> None:
+    def _report(self, write: WriteEntry, answer: tuple[bytes, VersionVector, str, int], text: str) -> None:
         guarantee = MONOTONIC_WRITES if write.context_source == "put" else WRITES_FOLLOW_READS
         source = "its own put" if write.context_source == "put" else "a read"
         key, clock, where, completed_us = answer

@@ -58,7 +58,7 @@ class Successors:
         return done_us[index] if index < len(begun_us) else inf
 
 
-def check_succession(
+def check_write_order(
     history: History,
     writes: Mapping[bytes, Sequence[WriteEntry]],
     observer: Observer,

@@ -33,16 +33,16 @@ from quorate_testing.sim.base.loop import Process, VirtualLoop
 from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.base.trace import Trace
 from quorate_testing.sim.machine.clocks import MachineClock
-from quorate_testing.sim.machine.disk import Disk, Picture, SimEngine
+from quorate_testing.sim.machine.disk import Disk, DiskSnapshot, SimEngine
 from quorate_testing.sim.machine.pages import written_pages
 from quorate_testing.sim.network.network import Network
 from quorate_testing.sim.network.transport import SimTransport
 from quorate_testing.sim.observers.copies import Copies
 from quorate_testing.sim.observers.observer import Observer
 from quorate_testing.sim.observers.rings import Rings
-from quorate_testing.sim.observers.tombstones import Graves
+from quorate_testing.sim.observers.tombstones import CollectedTombstones
 
-LOSS_REACH_US = 30_000_000
+RECENT_LOSS_US = 30_000_000
 """For this long after a disk loses data, acknowledgements may still rely on that data."""
 
 
@@ -154,14 +154,14 @@ class Cluster:
         self._choose_level(level, may_upgrade)
         self.founding = to_value(metadata.at_level(self.level), 0)
         self.rings = Rings(self.founding, lambda: loop.now_us)
-        self.rings.gone_by_now = self._gone_by_now
+        self.rings.versions_in_use = self._versions_in_use
         self.network = Network(loop, streams, trace, [])
         self.machines: dict[int, Machine] = {}
         self._disks: dict[int, Disk] = {}
         for number in numbers:
             self.add(founding_ring.member(number), self.founding, newborn=False)
         self.copies = self._make_copies()
-        self.graves = self._make_graves(observer)
+        self.tombstones = self._make_tombstone_observer(observer)
         self._make_hooks()
 
     @cached_property
@@ -188,21 +188,21 @@ class Cluster:
             synced=self.defaults.durability == "fsync",
         )
 
-    def _make_graves(self, observer: Observer) -> Graves:
+    def _make_tombstone_observer(self, observer: Observer) -> CollectedTombstones:
         """Create the observer of collected tombstones, and connect it to the disks and rings."""
-        graves = observer.graves = Graves(
+        tombstones = observer.tombstones = CollectedTombstones(
             horizon_ms=lambda: self.latest_wall_ms() - self.options.grace_ms + self.options.clock_skew_max_ms,
             now_us=lambda: self.loop.now_us,
             replicas=self.replicas,
-            known=self._known,
+            known=self._stored_clock,
         )
-        graves.homes_of = self._homes_of
-        graves.set_back = lambda member: self.machines[member].set_back
-        graves.homes_of_late = self.rings.homes_without
-        graves.has_left = lambda number: all(member.number != number for member in self.ring.members)
-        graves.on_removed = observer.collected
+        tombstones.homes_of = self._replicas_in_own_ring
+        tombstones.set_back = lambda member: self.machines[member].set_back
+        tombstones.recent_replicas = self.rings.recent_replicas_without
+        tombstones.has_left = lambda number: all(member.number != number for member in self.ring.members)
+        tombstones.on_removed = observer.collected
         observer.other_hints = lambda member, home, key: self.copies.hinted_clock(member, key, home)
-        return graves
+        return tombstones
 
     def _make_hooks(self) -> None:
         """Create the callbacks through which faults and checks follow the cluster."""
@@ -349,7 +349,7 @@ class Cluster:
         machine.disk.wipe()
         machine.damaged.clear()
 
-    def set_back(self, number: int, picture: Picture, restarted: bool) -> None:
+    def set_back(self, number: int, picture: DiskSnapshot, restarted: bool) -> None:
         """Stop the process, and roll its disk back to `picture`. If `restarted`, the machine also reboots."""
         machine = self.machines[number]
         if machine.up:
@@ -357,7 +357,7 @@ class Cluster:
         machine.lost_us = self.loop.now_us
         machine.forgetful = machine.set_back = machine.votes_lost = True
         self.rings.forget(number)
-        self.graves.forget(number)
+        self.tombstones.forget(number)
         machine.disk.set_back(picture, restarted)
         machine.damaged.clear()
 
@@ -404,7 +404,7 @@ class Cluster:
             machine = self.machines.get(number)
             if machine is None or not machine.ready or machine.process is None:
                 return False
-            if machine.process.paused_until_us > self.loop.now_us or not self._told(machine):
+            if machine.process.paused_until_us > self.loop.now_us or not self._has_newest_ring(machine):
                 return False
             transport = self.network.transport_of(number)
             if not all(transport.connected(other) for other in members if other != number):
@@ -422,10 +422,10 @@ class Cluster:
         return [number for number, machine in self.machines.items() if not machine.gone]
 
     @staticmethod
-    def _told(machine: Machine) -> bool:
+    def _has_newest_ring(machine: Machine) -> bool:
         return machine.node is not None and machine.node.view.serves
 
-    def _gone_by_now(self) -> list[int]:
+    def _versions_in_use(self) -> list[int]:
         members = {member.number: True for member in self.ring.members}
         return [
             machine.node.view.version
@@ -500,7 +500,7 @@ class Cluster:
         """Return the key's read replicas for clients of `region`, in the newest ring that any node uses."""
         return self.rings.replicas(stored_key, region)
 
-    def _homes_of(self, number: int, stored_key: bytes) -> tuple[int, ...]:
+    def _replicas_in_own_ring(self, number: int, stored_key: bytes) -> tuple[int, ...]:
         """Return the key's replicas in the ring that this member uses."""
         node = self.machines[number].node
         if node is None:
@@ -513,16 +513,16 @@ class Cluster:
         """The newest ring that any node uses."""
         return self.rings.ring
 
-    def _known(self, number: int, stored_key: bytes) -> VersionVector | None:
+    def _stored_clock(self, number: int, stored_key: bytes) -> VersionVector | None:
         """Return the clock of a key on this member's disk. None if the disk has recently lost data."""
         return None if self.lost_lately(number, stored_key) else self.copies.knows(number, stored_key)
 
     def lost_lately(self, number: int, stored_key: bytes) -> bool:
         """True if this disk lost the key, or everything, so recently that older messages may still be in flight."""
         machine = self.machines[number]
-        damaged_us = machine.damaged.get(stored_key, (-LOSS_REACH_US, b""))[0]
-        lost_us = machine.lost_us if machine.lost_us >= 0 else -LOSS_REACH_US
-        return self.loop.now_us - max(lost_us, damaged_us) < LOSS_REACH_US
+        damaged_us = machine.damaged.get(stored_key, (-RECENT_LOSS_US, b""))[0]
+        lost_us = machine.lost_us if machine.lost_us >= 0 else -RECENT_LOSS_US
+        return self.loop.now_us - max(lost_us, damaged_us) < RECENT_LOSS_US
 
     def stored(self, number: int, stored_key: bytes) -> bytes | None:
         """The envelope on this member's disk."""

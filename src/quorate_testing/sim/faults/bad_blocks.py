@@ -9,7 +9,7 @@ from __future__ import annotations
 from quorate.base.ports import Space
 from quorate_testing.sim.base.fault_kinds import BAD_BLOCK
 from quorate_testing.sim.cluster.cluster import Machine
-from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
+from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
 from quorate_testing.sim.machine.disk import BadBlock
 
 CHECK_INTERVAL_MS = 1_000.0
@@ -20,7 +20,7 @@ BLOCK_KEYS = (1, 4, 16, 1_000)
 class BadBlocks:
     """Injects bad blocks. Each injector returns a description of its fault, or "" if it did nothing."""
 
-    def __init__(self, scene: Scene) -> None:
+    def __init__(self, scene: FaultContext) -> None:
         self._scene = scene
 
     def injectors(self) -> dict[str, Injector]:
@@ -39,7 +39,7 @@ class BadBlocks:
             cluster.set_back(number, rebuilt, restarted=False)
             cluster.copies.leaving.pop(number, None)
 
-    def _break(self, fault: Occurrence) -> str:
+    def _break(self, fault: FaultInstance) -> str:
         rng, scene, cluster = fault.rng, self._scene, self._scene.cluster
         space = rng.choice((Space.DATA, Space.DATA, Space.DATA, Space.HINTS, Space.META))
         place, size, writes = rng.random(), rng.choice(BLOCK_KEYS), rng.below(200)
@@ -57,7 +57,7 @@ class BadBlocks:
         scene.later(CHECK_INTERVAL_MS, lambda: self._check(machine, fault))
         return f"n{machine.number}, {len(keys)} keys of {space.name}"
 
-    def _check(self, machine: Machine, fault: Occurrence) -> None:
+    def _check(self, machine: Machine, fault: FaultInstance) -> None:
         block = machine.disk.bad_block
         if block is None or machine.gone:
             return

@@ -23,7 +23,7 @@ REGISTERS_SHARE: Final = 0.4
 """Share of changes that set the n of the `conflicts=none` bucket, if there is one."""
 
 
-class Tuning:
+class BucketChanges:
     """Changes bucket settings at random times. `counts` has the outcomes."""
 
     def __init__(self, cluster: Cluster, faults: Faults, streams: Streams, registers: bool) -> None:
@@ -63,7 +63,7 @@ class Tuning:
         node = machines[number].node
         assert node is not None, "a machine that is ready runs one"
         bucket = BUCKET_REGISTERS if self._registers and fault.rng.chance(REGISTERS_SHARE) else BUCKET_CHANGING
-        changes = self._changes(fault.rng) if bucket == BUCKET_CHANGING else self._other_n(fault.rng)
+        changes = self._choose_changes(fault.rng) if bucket == BUCKET_CHANGING else self._choose_n(fault.rng)
         if self._cluster.pins and fault.rng.chance(0.5):
             changes["placement"] = fault.rng.choice(("together", "spread", "default"))
             if fault.rng.chance(0.3):
@@ -79,11 +79,11 @@ class Tuning:
         self._faults.scene.note(fault, PROPERTIES, f"{bucket.decode()} {told} at n{number}")
         node.set_bucket(bucket, changes, replied)
 
-    def _other_n(self, rng: SeededRng) -> dict[str, str]:
+    def _choose_n(self, rng: SeededRng) -> dict[str, str]:
         """Choose a new n. An n below three is rare, because then no replica may lose data."""
         return {"n": str(min(rng.choice((1, 2, 3, 3, 3, 4, 5)), len(self._cluster.ring.members)))}
 
-    def _changes(self, rng: SeededRng) -> dict[str, str]:
+    def _choose_changes(self, rng: SeededRng) -> dict[str, str]:
         """Choose the next change: other overlapping quorums, or another `conflicts` setting."""
         metadata = self._cluster.rings.newest.metadata
         if rng.chance(0.4):

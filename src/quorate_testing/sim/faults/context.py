@@ -31,7 +31,7 @@ REPLICAS_MIN = 3
 """With fewer replicas, a majority is all of them, so none may lose data."""
 
 
-class Occurrence:
+class FaultInstance:
     """One injected fault: its name and its random stream."""
 
     __slots__ = ("name", "rng")
@@ -41,11 +41,11 @@ class Occurrence:
         self.rng = rng
 
 
-Injector = Callable[[Occurrence], str]
+Injector = Callable[[FaultInstance], str]
 """Injects a fault, and returns its description, or "" if it did nothing."""
 
 
-class Stakes(NamedTuple):
+class WorkloadData(NamedTuple):
     """What faults need to know about the workload."""
 
     history: History
@@ -57,11 +57,11 @@ class Stakes(NamedTuple):
     """Returns a random key that clients use."""
 
 
-class Scene:
+class FaultContext:
     """The state and helpers that all faults share. While `running`, faults may start, and end on their own timers."""
 
     def __init__(
-        self, cluster: Cluster, stakes: Stakes, streams: Streams, trace: Trace, skipped: Collection[str]
+        self, cluster: Cluster, stakes: WorkloadData, streams: Streams, trace: Trace, skipped: Collection[str]
     ) -> None:
         """`skipped` has the names of faults to leave out."""
         self.cluster = cluster
@@ -72,7 +72,7 @@ class Scene:
         self.running = False
         self.enabled: Collection[str] = ()
         """The kinds that may happen in this run."""
-        self.power_promised = cluster.defaults.durability == "fsync"
+        self.survives_power_loss = cluster.defaults.durability == "fsync"
         """True if acknowledged writes survive a power cut without help from other replicas."""
         self.may_forget: Callable[[int], bool] = lambda number: True
         """Returns True if this member may lose its votes."""
@@ -80,21 +80,21 @@ class Scene:
         self.happened: dict[str, bool] = {}
         """Names of the faults that had an effect, in order."""
 
-    def occurrence(self, name: str) -> Occurrence | None:
+    def occurrence(self, name: str) -> FaultInstance | None:
         """Return the fault with this name, or None if it is skipped."""
-        return None if name in self._skipped else Occurrence(name, self._streams.stream("fault", name))
+        return None if name in self._skipped else FaultInstance(name, self._streams.stream("fault", name))
 
-    def note(self, fault: Occurrence | None, kind: str, what: str) -> None:
+    def note(self, fault: FaultInstance | None, kind: str, what: str) -> None:
         """Record an action of `fault` in the trace. None means an action of the run itself."""
         if fault is not None:
             self.happened[fault.name] = True
-        self._tell(fault, kind, what)
+        self._trace_fault(fault, kind, what)
 
-    def withheld(self, fault: Occurrence, kind: str, why: str) -> None:
+    def withheld(self, fault: FaultInstance, kind: str, why: str) -> None:
         """Record that `fault`, or a part of it, was not injected, and why."""
-        self._tell(fault, f"{kind} withheld", why)
+        self._trace_fault(fault, f"{kind} withheld", why)
 
-    def _tell(self, fault: Occurrence | None, kind: str, what: str) -> None:
+    def _trace_fault(self, fault: FaultInstance | None, kind: str, what: str) -> None:
         self.counts[kind] = self.counts.get(kind, 0) + 1
         line = f"{fault.name} {kind}: {what}" if fault is not None else f"{kind}: {what}"
         self._trace.event(self.cluster.loop.now_us, 0, KIND_FAULT, line.encode(), lambda: f"FAULT  {line}")
@@ -132,9 +132,11 @@ class Scene:
     def can_lose_disk(self, victim: int) -> bool:
         """True if every acknowledged write would survive the loss of this disk, and the cluster could still decide
         rings."""
-        if self._another_is_emptied(victim):
+        if self._another_disk_is_wiped(victim):
             return False
-        return self.may_forget(victim) and self.can_lose(victim, wiped=True, others_may_lose_unsynced=self.unsynced_too)
+        return self.may_forget(victim) and self.can_lose(
+            victim, wiped=True, others_may_lose_unsynced=self.only_synced_data_counts
+        )
 
     def can_lose_host(self, workers: list[int]) -> bool:
         """As `can_lose_disk`, for all workers of a host at once."""
@@ -146,11 +148,11 @@ class Scene:
         if not all(map(cluster.remembers, cluster.present())) or not all(map(self.can_lose_disk, workers)):
             return False
         return all(
-            cluster.copies.can_lose(self.promised(), worker, True, self.unsynced_too, lost_too=workers)
+            cluster.copies.can_lose(self.promised(), worker, True, self.only_synced_data_counts, lost_too=workers)
             for worker in workers
         )
 
-    def _another_is_emptied(self, victim: int) -> bool:
+    def _another_disk_is_wiped(self, victim: int) -> bool:
         """True if another node's disk was wiped. After transactions, two lost disks need an operator, even if the nodes
         share no keys."""
         machines = [self.cluster.machines[number] for number in self.cluster.present()]
@@ -159,17 +161,19 @@ class Scene:
         return any(one.number != victim and one.is_emptied() for one in machines)
 
     @property
-    def unsynced_too(self) -> bool:
+    def only_synced_data_counts(self) -> bool:
         """True if the other disks can lose their unsynced data at any time, so only their synced data counts."""
-        return self.power_promised and any(kind in self.enabled for kind in ("power", DISK_ERROR, BLACKOUT, REBOOT_TWO))
+        return self.survives_power_loss and any(
+            kind in self.enabled for kind in ("power", DISK_ERROR, BLACKOUT, REBOOT_TWO)
+        )
 
-    def lose_power(self, victim: int, fault: Occurrence) -> bool:
+    def lose_power(self, victim: int, fault: FaultInstance) -> bool:
         """Cut a member's power and drop some of its unsynced data, if that is allowed now."""
         cluster = self.cluster
         if not self.may_forget(victim):
             self.withheld(fault, "power", f"the others could not decide before n{victim} votes again")
             return False
-        if not self.power_promised:
+        if not self.survives_power_loss:
             if not self.can_lose(victim, wiped=False, others_may_lose_unsynced=False):
                 self.withheld(fault, "power", f"n{victim} has acknowledged data that is nowhere else")
                 return False
@@ -182,14 +186,14 @@ class Scene:
 
     def can_lose(self, victim: int, wiped: bool, others_may_lose_unsynced: bool, only_key: bytes | None = None) -> bool:
         """As `Copies.can_lose`, for all keys or one."""
-        if not self._registers_stand(victim, only_key):
+        if not self._registers_keep_majority(victim, only_key):
             return False
         clocks = self.promised()
         if only_key is not None:
             clocks = {only_key: clocks[only_key]} if only_key in clocks else {}
         return self.cluster.copies.can_lose(clocks, victim, wiped, others_may_lose_unsynced)
 
-    def _registers_stand(self, victim: int, only_key: bytes | None) -> bool:
+    def _registers_keep_majority(self, victim: int, only_key: bytes | None) -> bool:
         """True if enough other replicas of `conflicts=none` keys still have their votes for `victim` to lose its
         own."""
         cluster = self.cluster
@@ -197,12 +201,12 @@ class Scene:
         if only_key is not None:
             keys = [only_key] if only_key in keys else []
         unsure = {number: True for number in cluster.copies.leaving if number != victim}
-        unsure.update({n: True for n in cluster.present() if n != victim and not _votes_on(cluster, n, keys)})
+        unsure.update({n: True for n in cluster.present() if n != victim and not _has_votes_for(cluster, n, keys)})
         sides = [side for key in keys for side in cluster.rings.newest.placement(key).sides]
         return all(len(side) >= REPLICAS_MIN and not any(number in unsure for number in side) for side in sides)
 
 
-def _votes_on(cluster: Cluster, number: int, keys: Sequence[bytes]) -> bool:
+def _has_votes_for(cluster: Cluster, number: int, keys: Sequence[bytes]) -> bool:
     """True if this member still has its promises and accepted values for these `conflicts=none` keys."""
     machine = cluster.machines[number]
     if machine.votes_lost and machine.ready and machine.node is not None and cluster.remembers(number):

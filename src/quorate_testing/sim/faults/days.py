@@ -16,7 +16,7 @@ from typing import Protocol
 
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.cluster.cluster import Cluster
-from quorate_testing.sim.faults.context import Stakes
+from quorate_testing.sim.faults.context import WorkloadData
 
 QUIET_MS = 6_000
 """Longer than any timeout between nodes, and than the time to notice a broken connection."""
@@ -31,7 +31,7 @@ AROUND_MS = 90_000
 class Clients(Protocol):
     """The part of a workload that faults use."""
 
-    def stakes(self) -> Stakes: ...
+    def stakes(self) -> WorkloadData: ...
 
     def rest(self) -> None:
         """Send no new requests until `resume`."""
@@ -75,7 +75,7 @@ class Days:
         total_ms = rng.choice((whole // 2, whole - AROUND_MS, whole + AROUND_MS, whole + AROUND_MS, 2 * whole))
         first_ms = int(total_ms * rng.choice((1.0, 1.0, 0.3, 0.6)))
         away = self._choose_absent(rng)
-        how = self._send_away(rng, away) if away else ""
+        how = self._take_offline(rng, away) if away else ""
         steps = [first_ms, total_ms - first_ms] if first_ms < total_ms else [total_ms]
         self._after(rng.uniform(500.0, 6_000.0), lambda: self._rest(steps, away))
         names = ", ".join(f"n{number}" for number in away)
@@ -101,7 +101,7 @@ class Days:
             return sorted(rack)
         return sorted(up[: 1 + int(share * (len(up) - 1))])
 
-    def _send_away(self, rng: SeededRng, away: Collection[int]) -> str:
+    def _take_offline(self, rng: SeededRng, away: Collection[int]) -> str:
         cluster = self._cluster
         if rng.chance(0.3):
             for number in away:
@@ -142,7 +142,7 @@ class Days:
 
     def _await_quiet(self, steps: list[int], away: list[int], polls: int, quiet: int) -> None:
         """Wait until the clients have been idle for `quiet` polls, and only the absent nodes are down or paused."""
-        if polls and (not self._workload.quiet() or not self._others_run(away)):
+        if polls and (not self._workload.quiet() or not self._other_nodes_are_running(away)):
             self._after(POLL_MS, lambda: self._await_quiet(steps, away, polls - 1, QUIET_MS // POLL_MS))
         elif polls and quiet:
             self._after(POLL_MS, lambda: self._await_quiet(steps, away, polls - 1, quiet - 1))
@@ -150,9 +150,9 @@ class Days:
             self._skip(steps, away)
         else:
             self._note("days withheld", "somebody is paused, or does not come to rest")
-            self._come_back(away)
+            self._bring_back(away)
 
-    def _others_run(self, away: Collection[int]) -> bool:
+    def _other_nodes_are_running(self, away: Collection[int]) -> bool:
         now_us = self._cluster.loop.now_us
         return all(
             machine.gone
@@ -174,13 +174,13 @@ class Days:
         # Long enough to collect tombstones without the absent nodes, if that were allowed.
         if self._cluster.layout.regions:
             pause_ms *= 4
-        self._after(pause_ms, (lambda: self._rest(left, away)) if left else lambda: self._come_back(away))
+        self._after(pause_ms, (lambda: self._rest(left, away)) if left else lambda: self._bring_back(away))
 
-    def _come_back(self, away: list[int]) -> None:
+    def _bring_back(self, away: list[int]) -> None:
         """Bring back the absent nodes, as soon as their disks work."""
         machines = self._cluster.machines
         if any(machines[number].disk.failing for number in away):
-            self._after(POLL_MS, lambda: self._come_back(away))
+            self._after(POLL_MS, lambda: self._bring_back(away))
             return
         self._end()
         for number in away:

@@ -16,7 +16,7 @@ from __future__ import annotations
 from quorate.base.errors import StorageError
 from quorate_testing.sim.base.fault_kinds import DISK_ERROR, DISK_FULL, READ_ONLY
 from quorate_testing.sim.cluster.cluster import Machine
-from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
+from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
 from quorate_testing.sim.machine.disk import Operation
 
 NO_SPACE = "ENOSPC: no space left on device; free some space, then restart the node"
@@ -30,7 +30,7 @@ BROKEN: tuple[tuple[Operation, ...], ...] = (WRITES, WRITES, ("sync",), ("sync",
 class FailingDisks:
     """Injects disk failures. Each injector returns a description of its fault, or "" if it did nothing."""
 
-    def __init__(self, scene: Scene) -> None:
+    def __init__(self, scene: FaultContext) -> None:
         self._scene = scene
         self._failures = 0
 
@@ -44,7 +44,7 @@ class FailingDisks:
         if machine.broken and not machine.gone:
             self._scene.cluster.kill(number)
 
-    def _victim(self, fault: Occurrence) -> Machine | None:
+    def _victim(self, fault: FaultInstance) -> Machine | None:
         """Return a running machine whose disk is not already failing."""
         number = self._scene.victim(fault.rng)
         machine = self._scene.cluster.machines.get(number)
@@ -52,7 +52,7 @@ class FailingDisks:
             return None
         return machine
 
-    def _full(self, fault: Occurrence) -> str:
+    def _full(self, fault: FaultInstance) -> str:
         """Make a disk nearly full, completely full, or first one and then the other."""
         rng = fault.rng
         nearly, quite = rng.choice(((True, False), (False, True), (True, True)))
@@ -79,13 +79,13 @@ class FailingDisks:
         room = [f"{free:.1%}"] * nearly + ["nothing"] * quite
         return f"n{machine.number}, {', then '.join(room)} is free"
 
-    def _error(self, fault: Occurrence) -> str:
+    def _error(self, fault: FaultInstance) -> str:
         return self._fail(fault, INPUT_OUTPUT_ERROR, fault.rng.choice(BROKEN))
 
-    def _read_only(self, fault: Occurrence) -> str:
+    def _read_only(self, fault: FaultInstance) -> str:
         return self._fail(fault, READ_ONLY_FILE_SYSTEM, WRITES)
 
-    def _fail(self, fault: Occurrence, why: str, operations: tuple[Operation, ...]) -> str:
+    def _fail(self, fault: FaultInstance, why: str, operations: tuple[Operation, ...]) -> str:
         rng = fault.rng
         stored = rng.chance(0.5)
         lasts_ms = rng.uniform(20.0, 1_000.0) if rng.chance(0.3) else rng.uniform(1_000.0, 12_000.0)
@@ -96,7 +96,7 @@ class FailingDisks:
         self._scene.later(lasts_ms, lambda: self._end(machine, fault))
         return f"n{machine.number} {', '.join(operations)}: {why}"
 
-    def _end(self, machine: Machine, fault: Occurrence) -> None:
+    def _end(self, machine: Machine, fault: FaultInstance) -> None:
         """Repair the disk, and restart its process if that has seen a failure."""
         scene, number, rng = self._scene, machine.number, fault.rng
         machine.disk.repair()

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from quorate_testing.sim.base.fault_kinds import FAILOVER
-from quorate_testing.sim.faults.context import Occurrence, Scene
+from quorate_testing.sim.faults.context import FaultContext, FaultInstance
 from quorate_testing.sim.faults.processes import ProcessFaults
 
 PAUSE_MS: Final = 100.0
@@ -25,7 +25,7 @@ KILLED_SHARE: Final = 0.2
 
 
 class Failovers:
-    def __init__(self, scene: Scene, processes: ProcessFaults) -> None:
+    def __init__(self, scene: FaultContext, processes: ProcessFaults) -> None:
         self._scene = scene
         self._cluster = scene.cluster
         self._processes = processes
@@ -50,7 +50,7 @@ class Failovers:
             if tail.stable < tail.last.step and tail.entries[-1].records
         ]
 
-    def _await_write(self, fault: Occurrence) -> None:
+    def _await_write(self, fault: FaultInstance) -> None:
         scene, rng, found = self._scene, fault.rng, self._writing_leaders()
         if not found:
             scene.later(LOOK_INTERVAL_MS, partial(self._await_write, fault))
@@ -62,10 +62,10 @@ class Failovers:
         strike_ms = lag_ms + UNANSWERED_MS
         scene.block([(leader, followers[0])], strike_ms + absence_ms)
         scene.later(lag_ms, partial(scene.block, [(one, leader) for one in followers], UNANSWERED_MS + absence_ms))
-        scene.later(strike_ms, partial(self._strike, fault, leader, followers, absence_ms))
+        scene.later(strike_ms, partial(self._inject, fault, leader, followers, absence_ms))
         scene.later(strike_ms + absence_ms, self.schedule_next)
 
-    def _strike(self, fault: Occurrence, leader: int, followers: list[int], absence_ms: float) -> None:
+    def _inject(self, fault: FaultInstance, leader: int, followers: list[int], absence_ms: float) -> None:
         scene, cluster, rng = self._scene, self._cluster, fault.rng
         scene.block([(leader, follower) for follower in followers], absence_ms)
         # These followers notice the failure immediately. The leader does not, and goes on.

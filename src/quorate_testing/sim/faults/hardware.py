@@ -11,7 +11,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.store.hint import split_hint_key
 from quorate.dynamo.store.journal import PREFIX as TREES
 from quorate_testing.sim.base.fault_kinds import BIT_FLIP
-from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
+from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
 
 CLOCK_JUMPS_MS = (50, 2_000, 30_000, 600_000, 3_600_000, 13 * 3_600_000)
 
@@ -19,7 +19,7 @@ CLOCK_JUMPS_MS = (50, 2_000, 30_000, 600_000, 3_600_000, 13 * 3_600_000)
 class HardwareFaults:
     """Injects hardware faults. Each injector returns a description of its fault, or "" if it did nothing."""
 
-    def __init__(self, scene: Scene) -> None:
+    def __init__(self, scene: FaultContext) -> None:
         self._scene = scene
         self._jumped_ms: dict[int, int] = {}
         """The offset of each member's wall clock, from jumps that have not been undone."""
@@ -32,7 +32,7 @@ class HardwareFaults:
         self._scene.cluster.machines[number].disk.recover()
         self._jump(number, -self._jumped_ms.get(number, 0))
 
-    def _clock_jump(self, fault: Occurrence) -> str:
+    def _clock_jump(self, fault: FaultInstance) -> str:
         rng = fault.rng
         number = rng.choice(self._scene.cluster.present())
         by_ms = rng.choice(CLOCK_JUMPS_MS) * (1 if rng.chance(0.5) else -1)
@@ -44,7 +44,7 @@ class HardwareFaults:
         self._jumped_ms[number] = self._jumped_ms.get(number, 0) + by_ms
         self._scene.cluster.jump(number, by_ms)
 
-    def _slow_disk(self, fault: Occurrence) -> str:
+    def _slow_disk(self, fault: FaultInstance) -> str:
         """Slow down one disk, or all of them, as on shared storage."""
         rng = fault.rng
         numbers = self._scene.cluster.present()
@@ -61,7 +61,7 @@ class HardwareFaults:
         self._scene.later(rng.uniform(500.0, 8_000.0), recover)
         return f"{slow}, a sync takes {mean_ms} ms"
 
-    def _bit_flip(self, fault: Occurrence) -> str:
+    def _bit_flip(self, fault: FaultInstance) -> str:
         """Damage a record, a hint or a saved hash tree."""
         rng, cluster = fault.rng, self._scene.cluster
         who, share, place, bit = rng.random(), rng.random(), rng.random(), rng.below(1 << 20)
@@ -94,5 +94,7 @@ class HardwareFaults:
         """False for the last intact copy of an acknowledged write, and for a key's only replica."""
         if all(len(side) == 1 for side in self._scene.cluster.rings.newest.placement(stored_key).sides):
             return False
-        unsynced_too = self._scene.unsynced_too
-        return self._scene.can_lose(number, wiped=True, others_may_lose_unsynced=unsynced_too, only_key=stored_key)
+        only_synced_data_counts = self._scene.only_synced_data_counts
+        return self._scene.can_lose(
+            number, wiped=True, others_may_lose_unsynced=only_synced_data_counts, only_key=stored_key
+        )

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from quorate_testing.sim.base.fault_kinds import BLACKOUT, LOST_HOST, REBOOT_TWO, SLOW_HOST
-from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
+from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
 from quorate_testing.sim.faults.processes import ProcessFaults
 
 SHORT_ABSENCE_MS: Final = (20.0, 2_000.0)
@@ -21,7 +21,7 @@ LONG_ABSENCE_MS: Final = (15_000.0, 30_000.0)
 class HostFaults:
     """Injects host faults. Each injector returns a description of its fault, or "" if it did nothing."""
 
-    def __init__(self, scene: Scene, processes: ProcessFaults) -> None:
+    def __init__(self, scene: FaultContext, processes: ProcessFaults) -> None:
         self._scene = scene
         self._cluster = scene.cluster
         self._processes = processes
@@ -36,19 +36,19 @@ class HostFaults:
             LOST_HOST: self._lose_host,
         }
 
-    def _blackout(self, fault: Occurrence) -> str:
+    def _blackout(self, fault: FaultInstance) -> str:
         """Cut the power of all machines, or of a majority."""
         rng, members = fault.rng, self._cluster.awaited()
         victims = rng.sample(members, rng.choice((len(members), len(members) // 2 + 1)))
         return self._cut_power(victims, fault, first_stays_off=rng.chance(0.3))
 
-    def _reboot_two(self, fault: Occurrence) -> str:
+    def _reboot_two(self, fault: FaultInstance) -> str:
         members = self._cluster.awaited()
         if len(members) < 2 or not self._cluster.whole():
             return ""
         return self._cut_power(fault.rng.sample(members, 2), fault, first_stays_off=True)
 
-    def _cut_power(self, victims: list[int], fault: Occurrence, first_stays_off: bool) -> str:
+    def _cut_power(self, victims: list[int], fault: FaultInstance, first_stays_off: bool) -> str:
         """Cut the victims' power, unless a store is bootstrapping: a power cut on top of a lost disk needs an
         operator."""
         scene, cluster = self._scene, self._cluster
@@ -56,7 +56,7 @@ class HostFaults:
             return ""
         victims = [victim for victim in victims if cluster.machines[victim].up]
         for place, victim in enumerate(victims):
-            if not scene.power_promised:
+            if not scene.survives_power_loss:
                 cluster.machines[victim].disk.write_back()
             if cluster.lose_power(victim):
                 scene.history.unsynced_losses_us.append(cluster.loop.now_us)
@@ -65,7 +65,7 @@ class HostFaults:
             self._lasts(absence_ms)
         return f"{victims}" if victims else ""
 
-    def _slow_host(self, fault: Occurrence) -> str:
+    def _slow_host(self, fault: FaultInstance) -> str:
         """Let a host's workers run for only a fifth of the time, as if it swaps."""
         rng, cluster = fault.rng, self._cluster
         workers, period_ms, periods = self._any_host(fault), rng.uniform(200.0, 1_500.0), 3 + rng.below(10)
@@ -82,7 +82,7 @@ class HostFaults:
         self._lasts(periods * period_ms)
         return f"{workers}, {periods} times in {periods * period_ms:.0f} ms"
 
-    def _lose_host(self, fault: Occurrence) -> str:
+    def _lose_host(self, fault: FaultInstance) -> str:
         """Cut off a host, so that its workers could acknowledge writes among themselves. Then take all its disks."""
         workers, cut_ms = self._any_host(fault), fault.rng.uniform(100.0, 4_000.0)
         if not workers:
@@ -92,7 +92,7 @@ class HostFaults:
         self._scene.later(cut_ms, partial(self._lose_disks, workers, fault))
         return f"{workers} are cut off for {cut_ms:.0f} ms"
 
-    def _lose_disks(self, workers: list[int], fault: Occurrence) -> None:
+    def _lose_disks(self, workers: list[int], fault: FaultInstance) -> None:
         scene = self._scene
         if not all(self._cluster.machines[worker].up for worker in workers) or not scene.can_lose_host(workers):
             scene.withheld(fault, "loss of disks", f"the others cannot do without {workers}")
@@ -101,7 +101,7 @@ class HostFaults:
             self._processes.lose_disk(worker, fault.rng)
         scene.note(fault, "disks of workers lost" if len(workers) > 1 else "wipe", f"{workers}")
 
-    def _any_host(self, fault: Occurrence) -> list[int]:
+    def _any_host(self, fault: FaultInstance) -> list[int]:
         """Return the workers of a random host with a running process. Empty if there is none."""
         machines, victim = self._cluster.machines, self._scene.victim(fault.rng)
         if not victim or machines[victim].gone:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from quorate_testing.sim.base.random_streams import SeededRng
-from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
+from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
 
 
 class LinkFaults:
     """Injects link faults. Each injector returns a description of its fault."""
 
-    def __init__(self, scene: Scene) -> None:
+    def __init__(self, scene: FaultContext) -> None:
         self._scene = scene
 
     def injectors(self) -> dict[str, Injector]:
@@ -44,7 +44,7 @@ class LinkFaults:
     def _block(self, pairs: list[tuple[int, int]], rng: SeededRng, for_ms: float | None = None) -> None:
         self._scene.block(pairs, rng.uniform(50.0, 6_000.0) if for_ms is None else for_ms)
 
-    def _partition(self, fault: Occurrence) -> str:
+    def _partition(self, fault: FaultInstance) -> str:
         rng = fault.rng
         numbers = self._scene.cluster.present()
         side = sorted(rng.sample(numbers, 1 + rng.below(len(numbers) - 1)))
@@ -52,7 +52,7 @@ class LinkFaults:
         self._block([pair for a in side for b in other for pair in ((a, b), (b, a))], rng)
         return f"{side} | {other}"
 
-    def _isolate(self, fault: Occurrence) -> str:
+    def _isolate(self, fault: FaultInstance) -> str:
         rng = fault.rng
         numbers = self._scene.cluster.present()
         alone = rng.choice(numbers)
@@ -63,13 +63,13 @@ class LinkFaults:
         self._block(pairs, rng)
         return f"n{alone}{' sends' if outgoing else ''}{' hears' if incoming else ''} nothing"
 
-    def _one_way(self, fault: Occurrence) -> str:
+    def _one_way(self, fault: FaultInstance) -> str:
         rng = fault.rng
         source, target = rng.sample(self._scene.cluster.present(), 2)
         self._block([(source, target)], rng)
         return f"n{source} ↛ n{target}"
 
-    def _ring(self, fault: Occurrence) -> str:
+    def _ring(self, fault: FaultInstance) -> str:
         """Let each node reach only two neighbours, so that no two nodes see the same part of the cluster."""
         rng = fault.rng
         circle = rng.sample(self._scene.cluster.present(), len(self._scene.cluster.present()))
@@ -78,7 +78,7 @@ class LinkFaults:
         self._block([(circle[a], circle[b]) for a, b in apart], rng)
         return f"{circle}"
 
-    def _bridge(self, fault: Occurrence) -> str:
+    def _bridge(self, fault: FaultInstance) -> str:
         """Split the cluster into two halves, except for one node that reaches both."""
         rng = fault.rng
         numbers = rng.sample(self._scene.cluster.present(), len(self._scene.cluster.present()))
@@ -87,7 +87,7 @@ class LinkFaults:
         self._block([pair for a in side for b in other for pair in ((a, b), (b, a))], rng)
         return f"{side} | n{bridge} | {other}"
 
-    def _flap(self, fault: Occurrence) -> str:
+    def _flap(self, fault: FaultInstance) -> str:
         """Repeatedly block and unblock one link, or all links of one node."""
         rng = fault.rng
         first, second = rng.sample(self._scene.cluster.present(), 2)
@@ -107,7 +107,7 @@ class LinkFaults:
         again(times)
         return f"n{first} {'and all others' if whole else f'and n{second}'}, {times} times"
 
-    def _reset(self, fault: Occurrence) -> str:
+    def _reset(self, fault: FaultInstance) -> str:
         rng = fault.rng
         first, second = rng.sample(self._scene.cluster.present(), 2)
         self._scene.cluster.network.reset(first, second)
@@ -126,33 +126,33 @@ class LinkFaults:
 
         self._scene.later(rng.uniform(500.0, 8_000.0), recover)
 
-    def _slow_link(self, fault: Occurrence) -> str:
+    def _slow_link(self, fault: FaultInstance) -> str:
         rng = fault.rng
         source, target = rng.sample(self._scene.cluster.present(), 2)
         mean_ms = rng.choice((5.0, 50.0, 400.0))
         self._degrade(rng, [(source, target)], delay_mean_ms=mean_ms)
         return f"n{source} → n{target}, {mean_ms} ms"
 
-    def _slow_node(self, fault: Occurrence) -> str:
+    def _slow_node(self, fault: FaultInstance) -> str:
         rng = fault.rng
         slow = rng.choice(self._scene.cluster.present())
         mean_ms = rng.choice((5.0, 50.0, 400.0))
         self._degrade(rng, [pair for pair in self._scene.cluster.network.links if slow in pair], delay_mean_ms=mean_ms)
         return f"n{slow}, {mean_ms} ms"
 
-    def _loss(self, fault: Occurrence) -> str:
+    def _loss(self, fault: FaultInstance) -> str:
         rng = fault.rng
         share = rng.choice((0.01, 0.1, 0.5))
         self._degrade(rng, list(self._scene.cluster.network.links), loss=share)
         return f"{share:.0%} of all frames"
 
-    def _duplication(self, fault: Occurrence) -> str:
+    def _duplication(self, fault: FaultInstance) -> str:
         rng = fault.rng
         share = rng.choice((0.02, 0.2))
         self._degrade(rng, list(self._scene.cluster.network.links), duplication=share)
         return f"{share:.0%} of all frames"
 
-    def _reordering(self, fault: Occurrence) -> str:
+    def _reordering(self, fault: FaultInstance) -> str:
         rng = fault.rng
         share = rng.choice((0.05, 0.5))
         self._degrade(rng, list(self._scene.cluster.network.links), reordering=share, delay_mean_ms=5.0)

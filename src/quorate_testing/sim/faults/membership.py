@@ -33,7 +33,7 @@ from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.cluster.candidates import Candidates, region_plan
 from quorate_testing.sim.cluster.cluster import Cluster
-from quorate_testing.sim.faults.context import Occurrence
+from quorate_testing.sim.faults.context import FaultInstance
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.observers.observer import hinted_clock, readable_hint
 from quorate_testing.sim.registers.history import Value
@@ -45,7 +45,7 @@ BUCKET_SPARE = b"spare"
 """A bucket without writes, whose settings the operator changes."""
 LIFETIME = "the lifetime of what is in the spare bucket"
 RETRY_MS = 1_500.0
-TRAPS = (
+TRIGGER_MESSAGES = (
     "Prepare",
     "Promise",
     "Accept",
@@ -59,7 +59,7 @@ TRAPS = (
     "GossipStates",
 )
 """Types of messages that can trigger a fault at their sender or receiver."""
-ACTS = (
+ACTIONS = (
     "join",
     "join",
     "leave",
@@ -77,11 +77,11 @@ ACTS = (
 
 REGIONS_SHARE = 0.3
 """Share of actions that add or remove a whole region, if there are several."""
-ACTS_MEANWHILE = ("move", "property", "abort", "revive", "wait", "wait", "wait")
+ACTIONS_DURING_PLAN = ("move", "property", "abort", "revive", "wait", "wait", "wait")
 """The usual actions while a plan is in progress."""
 
 
-class Changes:
+class MembershipChanges:
     """Changes the membership at random times. `counts` has the actions and their outcomes."""
 
     def __init__(self, cluster: Cluster, faults: Faults, streams: Streams) -> None:
@@ -95,8 +95,8 @@ class Changes:
         self._crashes = rng.chance(0.7)
         """True if nodes are crashed on purpose during plans."""
         self._running = False
-        self._acts: dict[str, Callable[[Occurrence], None]] = {
-            "stopped": self._kill_for_good,
+        self._acts: dict[str, Callable[[FaultInstance], None]] = {
+            "stopped": self._kill_permanently,
             "move": self._move,
             "property": self._property,
             "abort": self._abort,
@@ -108,7 +108,7 @@ class Changes:
         """The kind of change that each plan makes."""
         self._lost = 0
         """The member that was permanently killed and is not yet removed, or 0."""
-        self._burnt: list[int] = []
+        self._destroyed: list[int] = []
         """All members that were permanently killed."""
         self.log = OperatorLog({LIFETIME: 0})
         self._orders: dict[str, int] = {}
@@ -154,7 +154,7 @@ class Changes:
             return
         rng = fault.rng
         steady = self._cluster.ring.transition is None
-        act = rng.choice(ACTS if steady or rng.chance(0.2) else ACTS_MEANWHILE)
+        act = rng.choice(ACTIONS if steady or rng.chance(0.2) else ACTIONS_DURING_PLAN)
         if steady and self._cluster.layout.regions and rng.chance(REGIONS_SHARE):
             act = "region"
         if act == "two at once":
@@ -167,7 +167,7 @@ class Changes:
 
     # --- plans ---
 
-    def _change(self, fault: Occurrence, kind: str) -> None:
+    def _change(self, fault: FaultInstance, kind: str) -> None:
         """Request a plan from a random node, and start it there."""
         rng, ring = fault.rng, self._cluster.ring
         members = [member for member in ring.members if member.number != self._lost]
@@ -183,14 +183,14 @@ class Changes:
             self._begin(fault, MembershipChange("join", self._candidates.another()), kind)
             return
         for victim in rng.sample(members, len(members)):
-            if self._may_go(victim.number):
+            if self._may_leave(victim.number):
                 by = self._candidates.another() if kind == "replace" else ""
                 change = MembershipChange("leave" if kind == "leave" else "replace", victim.name, by=by)
                 self._begin(fault, change, kind, victim.number)
                 return
         self._count(kind, "withheld")
 
-    def _change_regions(self, fault: Occurrence) -> None:
+    def _change_regions(self, fault: FaultInstance) -> None:
         """Add or remove a whole region."""
         chosen = region_plan(fault.rng, self._cluster, self._candidates, self._faults.scene.promised)
         if chosen is None or self._lost or self._cluster.copies.leaving:
@@ -198,7 +198,7 @@ class Changes:
         else:
             self._begin(fault, chosen[0], f"region {chosen[0].kind}", *chosen[1], newcomers=chosen[2])
 
-    def _may_go(self, number: int) -> bool:
+    def _may_leave(self, number: int) -> bool:
         """True if every acknowledged write would survive without this member."""
         busy = self._lost or self._cluster.copies.leaving
         return not busy and self._faults.scene.can_lose_disk(number)
@@ -216,10 +216,10 @@ class Changes:
         return True
 
     def _begin(
-        self, fault: Occurrence, change: MembershipChange, kind: str, *leaving: int, newcomers: Sequence[str] = ()
+        self, fault: FaultInstance, change: MembershipChange, kind: str, *leaving: int, newcomers: Sequence[str] = ()
     ) -> None:
         """Start a plan for `change`. `newcomers` are the nodes of a joining region."""
-        number, node = self._anybody(fault)
+        number, node = self._any_ready_node(fault)
         if node is None:
             return
         if change.node or newcomers:
@@ -263,7 +263,7 @@ class Changes:
         node.commit(change, plan, replied)
         self._disturb(fault, number)
 
-    def _anybody(self, fault: Occurrence) -> tuple[int, Node | None]:
+    def _any_ready_node(self, fault: FaultInstance) -> tuple[int, Node | None]:
         """Return a random node that accepts requests."""
         machines = self._cluster.machines
         ready = [number for number, machine in machines.items() if machine.ready and not machine.gone]
@@ -272,8 +272,8 @@ class Changes:
         number = fault.rng.choice(ready)
         return number, machines[number].node
 
-    def _abort(self, fault: Occurrence) -> None:
-        _, node = self._anybody(fault)
+    def _abort(self, fault: FaultInstance) -> None:
+        _, node = self._any_ready_node(fault)
         if node is None or self._cluster.ring.transition is None:
             return
 
@@ -283,8 +283,8 @@ class Changes:
         self._faults.scene.note(fault, "membership", "abort")
         node.abort(replied)
 
-    def _property(self, fault: Occurrence) -> None:
-        _, node = self._anybody(fault)
+    def _property(self, fault: FaultInstance) -> None:
+        _, node = self._any_ready_node(fault)
         if node is not None:
             self._lifetime_s += 1  # Each value is unique, so it identifies its order.
             log, cluster = self.log, self._cluster
@@ -299,17 +299,17 @@ class Changes:
 
     # --- members that die permanently, move, or return ---
 
-    def _kill_for_good(self, fault: Occurrence) -> None:
+    def _kill_permanently(self, fault: FaultInstance) -> None:
         """Destroy a machine permanently. Its member is removed or replaced later."""
         ring = self._cluster.ring
         if ring.transition is not None:
             return
         victim = fault.rng.choice(ring.members).number
         machine = self._cluster.machines.get(victim)
-        if machine is None or not self._may_go(victim):
+        if machine is None or not self._may_leave(victim):
             return
         self._lost = victim
-        self._burnt.append(victim)
+        self._destroyed.append(victim)
         self._cluster.copies.leaving[victim] = machine.gone = True
         if machine.up:
             self._cluster.kill(victim)
@@ -317,7 +317,7 @@ class Changes:
         self._faults.scene.note(fault, "membership", f"n{victim} has stopped for good")
         self._after(fault.rng.uniform(200.0, 4_000.0), lambda: self._remove_lost(fault, victim))
 
-    def _remove_lost(self, fault: Occurrence, victim: int) -> None:
+    def _remove_lost(self, fault: FaultInstance, victim: int) -> None:
         """Retry the removal until the victim is no longer a member."""
         ring = self._cluster.ring
         names = {member.number: member.name for member in ring.members}
@@ -329,15 +329,15 @@ class Changes:
         elif ring.transition is None and not self._faults.skipping:
             leave = len(names) > MEMBERS_MIN and fault.rng.chance(0.5)
             by = "" if leave else self._candidates.another()
-            remedy = Remedy(accept_partial_transactions=True)  # `_may_go` has found that nothing is lost.
+            remedy = Remedy(accept_partial_transactions=True)  # `_may_leave` has found that nothing is lost.
             change = MembershipChange(
                 "leave" if leave else "replace", names[victim], by=by, stopped=True, remedy=remedy
             )
             self._begin(fault, change, "stopped", victim)
 
-    def _force(self, fault: Occurrence, change: MembershipChange) -> None:
+    def _force(self, fault: FaultInstance, change: MembershipChange) -> None:
         """Follow a refusal's advice. After a blackout, too few members may be able to vote without the lost one."""
-        number, node = self._anybody(fault)
+        number, node = self._any_ready_node(fault)
         if node is None or not self._lost:
             return
 
@@ -347,7 +347,7 @@ class Changes:
         self._faults.scene.note(fault, "membership", f"force --lost {change.node} at n{number}")
         node.force([change.node], replied, remedy=change.remedy)
 
-    def _move(self, fault: Occurrence) -> None:
+    def _move(self, fault: FaultInstance) -> None:
         """Restart a member at other addresses."""
         cluster = self._cluster
         number = fault.rng.choice(cluster.awaited())
@@ -368,13 +368,13 @@ class Changes:
         machines, members = self._cluster.machines, self._cluster.ring.members
         return [one.number for one in members if _addresses(one) != _addresses(machines[one.number].own)]
 
-    def _revive(self, fault: Occurrence) -> None:
+    def _revive(self, fault: FaultInstance) -> None:
         """Start a removed member from its old disk. It must have no effect on the cluster."""
         cluster = self._cluster
         gone = [one.number for one in cluster.ring.departed if one.number in cluster.machines]
         # A member that was declared lost must stay down until all nodes know of its removal.
-        if not self._everybody_knows():
-            gone = [number for number in gone if number not in self._burnt]
+        if not self._all_use_newest_ring():
+            gone = [number for number in gone if number not in self._destroyed]
         if not gone:
             return
         number = fault.rng.choice(gone)
@@ -385,22 +385,24 @@ class Changes:
         self._faults.scene.note(fault, "membership", f"n{number}, which was removed, is started again")
         self._after(fault.rng.uniform(0.0, 1_000.0), lambda: self._start_removed(fault, number))
 
-    def _start_removed(self, fault: Occurrence, number: int) -> None:
+    def _start_removed(self, fault: FaultInstance, number: int) -> None:
         machine = self._cluster.machines[number]
         if not machine.up:
             self._cluster.start(number)
             incarnation = machine.incarnations
             delay_ms = fault.rng.uniform(2_000.0, 20_000.0)
-            self._after(delay_ms, lambda: self._down_again(number) if machine.incarnations == incarnation else None)
+            self._after(
+                delay_ms, lambda: self._stop_revived_node(number) if machine.incarnations == incarnation else None
+            )
 
-    def _down_again(self, number: int) -> None:
+    def _stop_revived_node(self, number: int) -> None:
         machine = self._cluster.machines[number]
         if machine.up:
             refused = machine.node is not None and bool(machine.node.read_only_mode.reason)
             self._count("revive", "refused" if refused else "alone")
             self._cluster.kill(number)
 
-    def _everybody_knows(self) -> bool:
+    def _all_use_newest_ring(self) -> bool:
         """True if all members use the newest ring."""
         cluster = self._cluster
         nodes = [cluster.machines[number].node for number in cluster.awaited() if number in cluster.machines]
@@ -410,8 +412,8 @@ class Changes:
 
     def _on_newest(self, before: Transition | None, ring: StagedRing) -> None:
         """Handle the first adoption of a new ring by any node."""
-        cluster, now = self._cluster, _of_members(ring.transition)
-        before = _of_members(before)
+        cluster, now = self._cluster, _membership_plan(ring.transition)
+        before = _membership_plan(before)
         properties: dict[str, Value] = {LIFETIME: cluster.rings.newest.metadata.buckets.properties(BUCKET_SPARE).ttl}
         self.log.newest(now.plan if now is not None else None, properties, cluster.loop.now_us)
         if before is not None and now is None:
@@ -424,7 +426,7 @@ class Changes:
         members = {member.number: member for member in ring.members}
         for number, member in members.items():
             if number not in cluster.machines:
-                self._newcomer(member)
+                self._start_new_member(member)
         if now is None:
             for number, machine in cluster.machines.items():
                 if number not in members and number not in cluster.copies.gone:
@@ -434,7 +436,7 @@ class Changes:
                     self._lost = 0 if number == self._lost else self._lost
             cluster.copies.leaving = {self._lost: True} if self._lost else {}
 
-    def _newcomer(self, member: Member) -> None:
+    def _start_new_member(self, member: Member) -> None:
         """Start the node of a candidate that a decided ring contains, immediately or after a delay."""
         cluster, name = self._cluster, f"j{member.number}"
         cluster.add(member, cluster.rings.newest.value)
@@ -448,7 +450,7 @@ class Changes:
                 cluster.start(member.number)
                 if fault is not None and self._running and self._crashes and fault.rng.chance(0.3):
                     how = fault.rng.choice(("kill", "power", "wipe"))
-                    self._after(fault.rng.uniform(5.0, 4_000.0), lambda: self._strike(fault, member.number, how))
+                    self._after(fault.rng.uniform(5.0, 4_000.0), lambda: self._inject(fault, member.number, how))
 
         self._after(rng.uniform(2_000.0, 9_000.0) if late else rng.uniform(5.0, 1_000.0), start)
 
@@ -467,7 +469,7 @@ class Changes:
 
     # --- disturbances ---
 
-    def _disturb(self, fault: Occurrence, proposer: int) -> None:
+    def _disturb(self, fault: FaultInstance, proposer: int) -> None:
         rng = fault.rng
         if rng.chance(0.25):
             self._after(
@@ -479,11 +481,11 @@ class Changes:
         if rng.chance(0.3):
             process = self._cluster.machines[proposer].process
             assert process is not None
-            process.light_fuse(1 + rng.below(80), lambda: self._strike(fault, proposer, how))
+            process.call_before_callback(1 + rng.below(80), lambda: self._inject(fault, proposer, how))
         if rng.chance(0.6):
-            self._set_trap(fault, rng.choice(TRAPS), 1 + rng.below(6), rng.chance(0.5), how)
+            self._inject_on_message(fault, rng.choice(TRIGGER_MESSAGES), 1 + rng.below(6), rng.chance(0.5), how)
 
-    def _set_trap(self, fault: Occurrence, name: str, times: int, at_sender: bool, how: str) -> None:
+    def _inject_on_message(self, fault: FaultInstance, name: str, times: int, at_sender: bool, how: str) -> None:
         """Inject a fault at the sender or receiver after `times` more messages of this type."""
         left = times
 
@@ -495,11 +497,11 @@ class Changes:
             if left == 0:
                 self._cluster.network.on_deliver = None
                 victim = source if at_sender else target
-                self._after(0.0, lambda: self._strike(fault, victim, how))
+                self._after(0.0, lambda: self._inject(fault, victim, how))
 
         self._cluster.network.on_deliver = on_deliver
 
-    def _strike(self, fault: Occurrence, number: int, how: str) -> None:
+    def _inject(self, fault: FaultInstance, number: int, how: str) -> None:
         if self._running:
             self._faults.processes.hit(number, how, fault)
 
@@ -513,7 +515,7 @@ def _deciding(node: Node) -> bool:
     return node.rings.chain.unfinished is not None or decisions.deciding
 
 
-def _of_members(transition: Transition | None) -> Transition | None:
+def _membership_plan(transition: Transition | None) -> Transition | None:
     """Return the plan, unless it changes only bucket settings (`bucket_settings.py`)."""
     return transition if transition is not None and transition.before != transition.after else None
 

@@ -19,15 +19,15 @@ from quorate.base.ports import Space
 from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends, join
 from quorate_testing.sim.base.fault_kinds import ALL_SET_BACK, DETACHED, MEMBERSHIP, SET_BACK
-from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
-from quorate_testing.sim.machine.disk import GONE, Picture
+from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
+from quorate_testing.sim.machine.disk import GONE, DiskSnapshot
 from quorate_testing.sim.observers.observer import known_clock
 
 
 class OlderDisks:
     """Rolls disks back. Each injector returns a description of its fault, or "" if it did nothing."""
 
-    def __init__(self, scene: Scene) -> None:
+    def __init__(self, scene: FaultContext) -> None:
         self._scene = scene
 
     def injectors(self) -> dict[str, Injector]:
@@ -45,7 +45,7 @@ class OlderDisks:
         if not machine.up and not machine.held and not machine.gone:
             self._scene.cluster.start(number)
 
-    def _set_back(self, fault: Occurrence) -> str:
+    def _set_back(self, fault: FaultInstance) -> str:
         rng, cluster = fault.rng, self._scene.cluster
         after_ms, away_ms = rng.uniform(50.0, 8_000.0), rng.uniform(20.0, 2_000.0)
         stopped, restarted = rng.chance(0.5), rng.chance(0.5) and MEMBERSHIP not in self._scene.enabled
@@ -77,18 +77,18 @@ class OlderDisks:
         self._scene.later(after_ms, restore)
         return f"a {'copy' if stopped else 'snapshot'} of n{number}"
 
-    def _restore(self, number: int, picture: Picture, restarted: bool = False) -> None:
+    def _restore(self, number: int, picture: DiskSnapshot, restarted: bool = False) -> None:
         self._scene.history.losses_us.append(self._scene.cluster.loop.now_us)
         self._scene.cluster.set_back(number, picture, restarted)
 
-    def _all_set_back(self, fault: Occurrence) -> str:
+    def _all_set_back(self, fault: FaultInstance) -> str:
         rng, cluster = fault.rng, self._scene.cluster
         step_ms, away_ms = rng.uniform(5.0, 300.0), rng.uniform(20.0, 2_000.0)
         if not cluster.whole():
             return ""
         numbers = rng.sample(cluster.awaited(), len(cluster.awaited()))
         days_ms, version = cluster.days_ms, cluster.ring.version
-        pictures: dict[int, Picture] = {}
+        pictures: dict[int, DiskSnapshot] = {}
 
         def take() -> None:
             number = numbers[len(pictures)]
@@ -98,7 +98,7 @@ class OlderDisks:
                 return
             ring = cluster.ring
             as_before = (days_ms, version, None) == (cluster.days_ms, ring.version, ring.transition)
-            if not as_before or not cluster.whole() or not self._hold_everything(pictures):
+            if not as_before or not cluster.whole() or not self._snapshots_hold_all_writes(pictures):
                 self._scene.withheld(fault, ALL_SET_BACK, "the snapshots do not hold all that is acknowledged")
                 return
             for restored, picture in pictures.items():
@@ -109,7 +109,7 @@ class OlderDisks:
         take()
         return f"snapshots of {numbers}"
 
-    def _hold_everything(self, pictures: dict[int, Picture]) -> bool:
+    def _snapshots_hold_all_writes(self, pictures: dict[int, DiskSnapshot]) -> bool:
         """True if every acknowledged event is in a replica's record in one of the snapshots."""
         if self._scene.register_names:
             return False  # Without a majority that has the newer state, the rollback cannot be detected.
@@ -121,7 +121,7 @@ class OlderDisks:
                 return False
         return True
 
-    def _detach(self, fault: Occurrence) -> str:
+    def _detach(self, fault: FaultInstance) -> str:
         rng, cluster = fault.rng, self._scene.cluster
         lasts_ms, away_ms, moved = rng.uniform(500.0, 9_000.0), rng.uniform(20.0, 2_000.0), rng.chance(0.5)
         number = self._scene.victim(rng)

@@ -11,14 +11,14 @@ from collections.abc import Callable
 from quorate_testing.sim.base.fault_kinds import MEMBERSHIP, ONE_DOWN
 from quorate_testing.sim.base.loop import Process
 from quorate_testing.sim.base.random_streams import SeededRng
-from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
-from quorate_testing.sim.machine.disk import Picture
+from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
+from quorate_testing.sim.machine.disk import DiskSnapshot
 
 
 class ProcessFaults:
     """Injects process faults. Each injector returns a description of its fault, or "" if it did nothing."""
 
-    def __init__(self, scene: Scene) -> None:
+    def __init__(self, scene: FaultContext) -> None:
         self._scene = scene
         self.on_victim: Callable[[int], None] = lambda number: None
         """Called with each victim of the kind "one down"."""
@@ -30,12 +30,12 @@ class ProcessFaults:
             "crash loop": self._crash_loop,
             "restart": self._restart,
             "wipe": self._wipe,
-            "homes": self._write_replicas,
+            "homes": self._fail_replicas_of_key,
             "pause": self._pause,
             ONE_DOWN: self._one_down,
         }
 
-    def _back(self, number: int, rng: SeededRng) -> None:
+    def _restart_later(self, number: int, rng: SeededRng) -> None:
         self._scene.later(_absence_ms(rng), lambda: self.start(number))
 
     def start(self, number: int) -> None:
@@ -44,51 +44,51 @@ class ProcessFaults:
         if machine.returns and not machine.held:
             self._scene.cluster.start(number)
 
-    def _strike(self, victim: int, rng: SeededRng, blow: Callable[[], None]) -> str:
+    def _inject(self, victim: int, rng: SeededRng, inject_now: Callable[[], None]) -> str:
         """Inject the fault now, or during the process's next callbacks. Returns a description of the timing."""
         process = self._scene.cluster.machines[victim].process
         assert process is not None
         if rng.chance(0.5):
-            blow()
+            inject_now()
             return "now"
         callbacks = 1 + rng.below(40)
-        process.light_fuse(callbacks, lambda: blow() if self._scene.running else None)
+        process.call_before_callback(callbacks, lambda: inject_now() if self._scene.running else None)
         return f"in {callbacks} callbacks"
 
-    def _kill(self, fault: Occurrence) -> str:
+    def _kill(self, fault: FaultInstance) -> str:
         rng = fault.rng
         victim = self._scene.victim(rng)
         if not victim:
             return ""
 
-        def blow() -> None:
+        def inject_now() -> None:
             self._scene.cluster.kill(victim)
-            self._back(victim, rng)
+            self._restart_later(victim, rng)
 
-        return f"n{victim} {self._strike(victim, rng, blow)}"
+        return f"n{victim} {self._inject(victim, rng, inject_now)}"
 
-    def _restart(self, fault: Occurrence) -> str:
+    def _restart(self, fault: FaultInstance) -> str:
         rng = fault.rng
         victim = self._scene.victim(rng)
         if not victim:
             return ""
         self._scene.cluster.stop(victim)
-        self._back(victim, rng)
+        self._restart_later(victim, rng)
         return f"n{victim}"
 
-    def _power(self, fault: Occurrence) -> str:
+    def _power(self, fault: FaultInstance) -> str:
         rng = fault.rng
         victim = self._scene.victim(rng)
         if not victim:
             return ""
 
-        return f"n{victim} {self._strike(victim, rng, lambda: self._lose_power(victim, fault))}"
+        return f"n{victim} {self._inject(victim, rng, lambda: self._lose_power(victim, fault))}"
 
-    def _lose_power(self, victim: int, fault: Occurrence) -> None:
+    def _lose_power(self, victim: int, fault: FaultInstance) -> None:
         if self._scene.lose_power(victim, fault):
-            self._back(victim, fault.rng)
+            self._restart_later(victim, fault.rng)
 
-    def hit(self, victim: int, how: str, fault: Occurrence) -> None:
+    def hit(self, victim: int, how: str, fault: FaultInstance) -> None:
         """Kill a member, cut its power or wipe its disk, as far as that is allowed now."""
         machine = self._scene.cluster.machines[victim]
         if not machine.up or not self._scene.running:
@@ -99,10 +99,10 @@ class ProcessFaults:
             self.lose_disk(victim, fault.rng)
         else:
             self._scene.cluster.kill(victim)
-            self._back(victim, fault.rng)
+            self._restart_later(victim, fault.rng)
         self._scene.note(fault, f"struck by {how}", f"n{victim}")
 
-    def _crash_loop(self, fault: Occurrence) -> str:
+    def _crash_loop(self, fault: FaultInstance) -> str:
         """Kill a node repeatedly, soon after each start, to test recovery from an unfinished recovery."""
         rng = fault.rng
         victim = self._scene.victim(rng)
@@ -122,7 +122,7 @@ class ProcessFaults:
         again(times)
         return f"n{victim}, {times} times"
 
-    def _wipe(self, fault: Occurrence) -> str:
+    def _wipe(self, fault: FaultInstance) -> str:
         rng = fault.rng
         victim = self._scene.victim(rng)
         if not victim or not self._scene.can_lose_disk(victim):
@@ -130,27 +130,27 @@ class ProcessFaults:
         self.lose_disk(victim, rng)
         return f"n{victim}"
 
-    def take_snapshots(self) -> dict[int, Picture]:
+    def take_snapshots(self) -> dict[int, DiskSnapshot]:
         """Take a snapshot of every disk."""
         cluster = self._scene.cluster
         return {number: cluster.machines[number].disk.picture() for number in cluster.present()}
 
-    def set_back(self, victim: int, picture: Picture, restarted: bool, fault: Occurrence) -> str:
+    def set_back(self, victim: int, picture: DiskSnapshot, restarted: bool, fault: FaultInstance) -> str:
         """Roll a disk back to `picture`, if it may lose its later writes."""
         if MEMBERSHIP in self._scene.enabled or not self._scene.can_lose_disk(victim):
             return ""
         self._scene.history.losses_us.append(self._scene.cluster.loop.now_us)
         self._scene.cluster.set_back(victim, picture, restarted)
-        self._back(victim, fault.rng)
+        self._restart_later(victim, fault.rng)
         return f"n{victim}"
 
     def lose_disk(self, victim: int, rng: SeededRng) -> None:
         self._scene.history.losses_us.append(self._scene.cluster.loop.now_us)
         self._scene.history.wipes_us.append(self._scene.cluster.loop.now_us)
         self._scene.cluster.wipe(victim)
-        self._back(victim, rng)
+        self._restart_later(victim, rng)
 
-    def _write_replicas(self, fault: Occurrence) -> str:
+    def _fail_replicas_of_key(self, fault: FaultInstance) -> str:
         """Kill or partition all replicas of one key, or all but one, as when a rack loses its switch or its power."""
         rng, scene = fault.rng, self._scene
         cluster = scene.cluster
@@ -160,13 +160,13 @@ class ProcessFaults:
         if rng.chance(0.5):
             for victim in victims:
                 cluster.kill(victim)
-                self._back(victim, rng)
+                self._restart_later(victim, rng)
             return f"killed {victims}"
         others = [number for number in cluster.present() if number not in victims]
         scene.block([pair for a in victims for b in others for pair in ((a, b), (b, a))], rng.uniform(500.0, 8_000.0))
         return f"{victims} | {others}"
 
-    def _pause(self, fault: Occurrence) -> str:
+    def _pause(self, fault: FaultInstance) -> str:
         rng = fault.rng
         victim = self._scene.victim(rng)
         process = self._scene.cluster.machines[victim].process if victim else None
@@ -185,7 +185,7 @@ class ProcessFaults:
         self._scene.cluster.network.process_paused(victim, until_us)
         return f"n{victim} until {until_us // 1000} ms"
 
-    def _one_down(self, fault: Occurrence) -> str:
+    def _one_down(self, fault: FaultInstance) -> str:
         """Kill, stop or pause one node while all others are healthy. Clients must not notice (the availability
         check)."""
         rng = fault.rng
@@ -200,7 +200,7 @@ class ProcessFaults:
             return f"paused {self._paused(victim, process, rng)}"
         end = self._scene.cluster.kill if how == "killed" else self._scene.cluster.stop
         end(victim)
-        self._back(victim, rng)
+        self._restart_later(victim, rng)
         return f"{how} n{victim}"
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate_testing.sim.base.fault_kinds import REGION_CUT, REGION_DOWN
-from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
+from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
 from quorate_testing.sim.faults.processes import ProcessFaults
 
 CUT_MS: Final = (500.0, 40_000.0)
@@ -15,14 +15,14 @@ CUT_MS: Final = (500.0, 40_000.0)
 class RegionFaults:
     """Injects region faults. Each injector returns a description of its fault, or "" if only one region is left."""
 
-    def __init__(self, scene: Scene, processes: ProcessFaults) -> None:
+    def __init__(self, scene: FaultContext, processes: ProcessFaults) -> None:
         self._scene = scene
         self._processes = processes
 
     def injectors(self) -> dict[str, Injector]:
         return {REGION_CUT: self._cut, REGION_DOWN: self._down}
 
-    def _choose(self, fault: Occurrence) -> tuple[str, list[int], list[int]]:
+    def _choose(self, fault: FaultInstance) -> tuple[str, list[int], list[int]]:
         """Return a random region, its members, and all other members."""
         cluster = self._scene.cluster
         region_of = {number: cluster.machines[number].own.region for number in cluster.present()}
@@ -30,7 +30,7 @@ class RegionFaults:
         inside = [number for number, found in region_of.items() if found == region]
         return region, inside, [number for number in region_of if number not in inside]
 
-    def _cut(self, fault: Occurrence) -> str:
+    def _cut(self, fault: FaultInstance) -> str:
         """Cut a region off from all others, in one direction or in both."""
         rng = fault.rng
         region, inside, others = self._choose(fault)
@@ -42,7 +42,7 @@ class RegionFaults:
         self._scene.block(pairs, for_ms)
         return f"{region}, {ways}, for {for_ms:.0f} ms"
 
-    def _down(self, fault: Occurrence) -> str:
+    def _down(self, fault: FaultInstance) -> str:
         """Kill all members of a region at the same moment, or cut their power."""
         region, inside, others = self._choose(fault)
         how = fault.rng.choice(("power", "kill"))

@@ -12,8 +12,8 @@ from quorate_testing.sim.base.fault_kinds import (
     DAYS,
     FAILOVER,
     MEMBERSHIP,
-    OF_REGIONS,
     PROPERTIES,
+    REGION_KINDS,
     SET_BACK,
     enabled,
 )
@@ -21,7 +21,7 @@ from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.base.trace import Trace
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.faults.bad_blocks import BadBlocks
-from quorate_testing.sim.faults.context import Injector, Occurrence, Scene
+from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
 from quorate_testing.sim.faults.days import Clients, Days
 from quorate_testing.sim.faults.failing_disks import FailingDisks
 from quorate_testing.sim.faults.failovers import Failovers
@@ -31,7 +31,7 @@ from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.older_disks import OlderDisks
 from quorate_testing.sim.faults.processes import ProcessFaults
 from quorate_testing.sim.faults.regions import RegionFaults
-from quorate_testing.sim.machine.disk import Picture
+from quorate_testing.sim.machine.disk import DiskSnapshot
 
 
 class Faults:
@@ -47,14 +47,14 @@ class Faults:
         skipped: tuple[str, ...] = (),
     ) -> None:
         """The seed chooses among `kinds`, unless there is only one. `skipped` has the names of faults to leave out."""
-        self.scene = scene = Scene(cluster, workload.stakes(), streams, trace, skipped)
+        self.scene = scene = FaultContext(cluster, workload.stakes(), streams, trace, skipped)
         self.enabled = scene.enabled = enabled(kinds, streams)
         self._rng = rng = streams.stream("faults")
         self._days_rng = streams.stream("faults", DAYS)
         self._named = {"f": 0, "d": 0}
         """Number of faults so far, by the first letter of their names."""
         self._mean_interval_ms = rng.uniform(400.0, 3_000.0)
-        others = (DAYS, FAILOVER, MEMBERSHIP, PROPERTIES, *(() if cluster.layout.regions else OF_REGIONS))
+        others = (DAYS, FAILOVER, MEMBERSHIP, PROPERTIES, *(() if cluster.layout.regions else REGION_KINDS))
         self._drawn = [kind for kind in self.enabled if kind not in others]
         self._days = Days(cluster, workload)
         self.processes = ProcessFaults(scene)
@@ -86,7 +86,7 @@ class Faults:
         if FAILOVER in self.enabled:
             Failovers(self.scene, self.processes).schedule_next()
         if DAYS in self.enabled:
-            self.scene.later(self._days_rng.uniform(2_000.0, 12_000.0), self._tell_of_days)
+            self.scene.later(self._days_rng.uniform(2_000.0, 12_000.0), self._schedule_days)
 
     def stop(self) -> None:
         """End all faults: repair links, disks and clocks, and start every machine."""
@@ -130,12 +130,12 @@ class Faults:
         else:
             self.scene.withheld(fault, kind, "not now, or no victim whose data others hold")
 
-    def _tell_of_days(self) -> None:
+    def _schedule_days(self) -> None:
         """Schedule the scenarios in which days pass, one after the other."""
         self._occur("d", DAYS, self._days.running)
-        self.scene.later(self._days_rng.uniform(4_000.0, 15_000.0), self._tell_of_days)
+        self.scene.later(self._days_rng.uniform(4_000.0, 15_000.0), self._schedule_days)
 
-    def _begin_days(self, fault: Occurrence) -> str:
+    def _begin_days(self, fault: FaultInstance) -> str:
         """Start a scenario in which days pass (see `days.py`)."""
 
         scene = self.scene
@@ -148,7 +148,7 @@ class Faults:
         pictures = self.processes.take_snapshots()
         return self._days.begin(fault.rng, note, lambda: self._set_back(fault, pictures))
 
-    def _set_back(self, fault: Occurrence, pictures: dict[int, Picture]) -> None:
+    def _set_back(self, fault: FaultInstance, pictures: dict[int, DiskSnapshot]) -> None:
         """Restore a disk from a snapshot that was taken before the days passed."""
         victim = self.scene.victim(fault.rng)
         restarted = fault.rng.chance(0.5)

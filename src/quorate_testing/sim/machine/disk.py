@@ -49,7 +49,7 @@ Observer = Callable[[Space, bytes, bytes | None, bytes | None], None]
 GONE: Final = "the data directory is gone from the disk: bring it back and restart the node"
 
 
-class Picture:
+class DiskSnapshot:
     """The contents of a disk at one moment."""
 
     __slots__ = ("clean", "keys", "values")
@@ -114,13 +114,13 @@ class Disk:
         self._witness = Witness.AGREES
         self.bad_block: BadBlock | None = None
 
-    def picture(self) -> Picture:
+    def picture(self) -> DiskSnapshot:
         """Take a snapshot. The process can keep running."""
-        return Picture(self.values, self.keys, self._clean)
+        return DiskSnapshot(self.values, self.keys, self._clean)
 
-    def set_back(self, picture: Picture, restarted: bool) -> None:
+    def set_back(self, picture: DiskSnapshot, restarted: bool) -> None:
         """Roll back to `picture`. Unless the machine is `restarted`, it can detect the rollback."""
-        copy = Picture(picture.values, picture.keys, picture.clean)
+        copy = DiskSnapshot(picture.values, picture.keys, picture.clean)
         self.values, self.keys = copy.values, copy.keys
         self.bad_block = None
         self._undo.clear()
@@ -292,7 +292,7 @@ class Disk:
             values[key] = value
 
 
-def _kept_in(space: Space, key: bytes) -> Space:
+def _space_for(space: Space, key: bytes) -> Space:
     """Pages lie apart from the records, so that checks and faults can treat every pair of `Space.DATA` as a record."""
     return Space.META if space == Space.DATA and key.startswith(PAGES) else space
 
@@ -315,7 +315,7 @@ class SimEngine:
 
     def get(self, space: Space, key: bytes) -> bytes | None:
         self.reads.on_get((space, key))
-        space = _kept_in(space, key)
+        space = _space_for(space, key)
         self._check_read()
         block = self._disk.bad_block
         if block is not None and space == block.space and key in block.keys and key not in block.shadowed:
@@ -326,7 +326,7 @@ class SimEngine:
         return [self.get(space, key) for key in keys]
 
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        asked, space = space, _kept_in(space, start)
+        asked, space = space, _space_for(space, start)
         self._check_read()
         keys, values = self._disk.keys[space], self._disk.values[space]
         found = keys[bisect_left(keys, start) : bisect_left(keys, end)] if start < end else []
@@ -361,7 +361,7 @@ class SimEngine:
                     self._disk.written_pages.update(pages_in(value, self._disk.written_pages.get))
                 elif value and key.startswith(PAGES):
                     self._disk.written_pages[key[-ID_BYTES:]] = value
-            batch = [(_kept_in(space, key), key, value) for space, key, value in batch]
+            batch = [(_space_for(space, key), key, value) for space, key, value in batch]
         try:
             self._disk.attempt(batch)
         except StorageError as error:

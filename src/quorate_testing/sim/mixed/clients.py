@@ -98,7 +98,7 @@ class Clients:
         connection = self._ports.connect(number)
 
         def exchange(sent: Request, pipeline: list[Words], watch: Operation | None = None) -> None:
-            told = f"c{client} n{number} {subject.name} {_told(sent)}"
+            told = f"c{client} n{number} {subject.name} {_describe(sent)}"
             began = self._begin(client, told)
 
             def answered(replies: list[Any]) -> None:
@@ -255,6 +255,6 @@ def _pipeline(subject: Subject, request: Request) -> list[Words]:
     return [("MULTI",), *spelled, ("EXEC",)] if request.wrapper else spelled
 
 
-def _told(request: Request) -> str:
+def _describe(request: Request) -> str:
     commands = "; ".join(" ".join(command) for command in request.commands)
     return f"{request.wrapper}({commands})" if request.wrapper else commands

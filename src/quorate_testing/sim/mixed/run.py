@@ -30,7 +30,7 @@ from quorate_testing.sim.base.trace import Trace
 from quorate_testing.sim.checks.hash_trees import check_all_trees
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.cluster.swarm import durability_of, has_bursts
-from quorate_testing.sim.faults.context import Occurrence, Scene, Stakes
+from quorate_testing.sim.faults.context import FaultContext, FaultInstance, WorkloadData
 from quorate_testing.sim.faults.hosts import HostFaults
 from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.processes import ProcessFaults
@@ -90,8 +90,8 @@ class MixedSimulation:
         self._subjects = [Subject(self._buckets[n % 2], f"{{k{n}}}") for n in range(options.keys)]
         self._clients = Clients(cluster, self.trace, options)
         self._operator = Operator(cluster)
-        stakes = Stakes(History(), dict, [], lambda rng: rng.choice(self.names()))
-        self._scene = scene = Scene(cluster, stakes, streams, self.trace, options.skipped)
+        stakes = WorkloadData(History(), dict, [], lambda rng: rng.choice(self.names()))
+        self._scene = scene = FaultContext(cluster, stakes, streams, self.trace, options.skipped)
         processes, self._links = ProcessFaults(scene), LinkFaults(scene)
         self._hosts = HostFaults(scene, processes)
         self._inject = {
@@ -234,7 +234,7 @@ class MixedSimulation:
         self._scene.running, self._returned = True, []
         if clients.disturbed:
             self._schedule_faults(number, rng)
-        self._meanwhile(number)
+        self._operate_during_writes(number)
         if number == 1 and self.cluster.upgrades:
             self.loop.after_ms(self._streams.stream("upgrade", number).uniform(0.0, 50.0), self._operator.raise_level)
         flush = self._act(f"x{number}", "flush", 0.3)
@@ -261,7 +261,7 @@ class MixedSimulation:
             self._wait(lambda: not self._busy, "a request is never answered")
             self._settle()
 
-    def _act(self, name: str, feature: str, share: float) -> Occurrence | None:
+    def _act(self, name: str, feature: str, share: float) -> FaultInstance | None:
         """Return an operator's action, if the seed enables `feature` and the action is drawn this time."""
         act = self._scene.occurrence(name)
         if act is None or feature not in self._features or not act.rng.chance(share):
@@ -296,7 +296,7 @@ class MixedSimulation:
         self._settle(decided_too=True)
         # Backups, and copies that other regions held while this one was rebuilt, would bring back what is lost now.
         self._backups.clear()
-        self._wait(lambda: all(map(self._is_only_on_replicas, lost)), "former replicas keep their copies")
+        self._wait(lambda: all(map(self._is_only_on_replicas, lost)), "former replicas did not delete their copies")
         moves = self._begin_last_moves(region, number)
         self._lost_region = region
         self._operator.lose_region(region)
@@ -411,7 +411,7 @@ class MixedSimulation:
         self._settle(decided_too=True)
         self._used("restore", bucket)
 
-    def _meanwhile(self, number: int) -> None:
+    def _operate_during_writes(self, number: int) -> None:
         """Run the operator's actions that overlap the clients' writes."""
         if self._lost_region and (act := self._act(f"j{number}", "lost region", 0.6)):
             self._clients.moving = True
@@ -643,10 +643,10 @@ class MixedSimulation:
         """Wait until the cluster is healthy, no order is under way, and all replicas are equal."""
         cluster, operator = self.cluster, self._operator
         try:
-            self._wait(lambda: not operator.pending, "an order is never done")
+            self._wait(lambda: not operator.pending, "an operator's change did not finish")
         except Stuck as stuck:
             raise Stuck(f"{stuck}: {operator.last_failure}") from None
-        self._wait(self._is_steady, "the cluster does not come to rest")
+        self._wait(self._is_steady, "the cluster did not settle")
         names = [(bucket, key) for bucket, key in self.names()]
         if decided_too:
             names += [(TWINS.encode(), key) for _, key in names]
@@ -654,7 +654,7 @@ class MixedSimulation:
             names = [name for name, one in zip(names, self._subjects, strict=True) if one.bucket.conflicts != ("none",)]
         self._wait(
             lambda: not cluster.copies.hints_left() and all(map(self._replicas_agree, names)),
-            "hints stay, or replicas never become equal",
+            "hints were not delivered, or replicas did not converge",
         )
 
     def _is_steady(self) -> bool:

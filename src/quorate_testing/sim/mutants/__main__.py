@@ -20,8 +20,8 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from quorate._compiled import run_upon_sources
 from quorate_testing.sim.base.check_names import check_name
 from quorate_testing.sim.mutants.registry import ALIASES, Mutant, mutants
-from quorate_testing.sim.runner.mutant_report import MutantFacts, MutantFound, found
-from quorate_testing.sim.runner.mutant_search import SEEDS_MAX, hunt_ranges
+from quorate_testing.sim.runner.mutant_report import MutantReport, MutantResult, found
+from quorate_testing.sim.runner.mutant_search import SEEDS_MAX, search_ranges
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -32,27 +32,27 @@ def main(arguments: Sequence[str] | None = None) -> int:
     results = []
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
     with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
-        task = progress.add_task("hunting", total=len(wanted))
+        task = progress.add_task("searching", total=len(wanted))
         for one in wanted:
             progress.update(task, description=one.name)
-            results.append(_hunted(one, options))
-            sys.stdout.write(f"{one.name}: {_told(results[-1])}\n")
+            results.append(_search_for(one, options))
+            sys.stdout.write(f"{one.name}: {_describe_result(results[-1])}\n")
             progress.advance(task)
     if options.json is not None:
-        facts = msgspec.json.encode(MutantFacts(options.ranges, options.seeds, results))
+        facts = msgspec.json.encode(MutantReport(options.ranges, options.seeds, results))
         options.json.write_bytes(msgspec.json.format(facts, indent=1) + b"\n")
     return 0 if all(one.unseen_because or one.median is not None for one in results) else 1
 
 
-def _hunted(one: Mutant, options: argparse.Namespace) -> MutantFound:
+def _search_for(one: Mutant, options: argparse.Namespace) -> MutantResult:
     if one.unseen_because:
         return found(one, [])
-    return found(one, hunt_ranges(one, options.ranges, options.seeds, options.jobs))
+    return found(one, search_ranges(one, options.ranges, options.seeds, options.jobs))
 
 
-def _told(one: MutantFound) -> str:
+def _describe_result(one: MutantResult) -> str:
     if one.unseen_because:
-        return f"not hunted, as {one.unseen_because}"
+        return f"not searched for, because {one.unseen_because}"
     caught = ", ".join("not caught" if seeds is None else str(seeds) for seeds in one.caught_in)
     return f"{caught} ({', '.join(map(check_name, one.seen_by)) or 'nothing'})"
 
@@ -60,16 +60,16 @@ def _told(one: MutantFound) -> str:
 def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m quorate_testing.sim.mutants",
-        description="Hunt planted bugs with the simulator.",
+        description="Count the seeds that the simulator needs to find each planted bug.",
         epilog="example: python -m quorate_testing.sim.mutants sync-drops-a-sibling --ranges 1",
     )
     parser.add_argument(
         "names", nargs="*", metavar="NAME", help="all, if none is named (quorate sim --mutants lists them)"
     )
-    parser.add_argument("--ranges", type=int, default=3, help="how many hunts, each with seeds of its own [3]")
-    parser.add_argument("--seeds", type=int, default=SEEDS_MAX, help=f"of one hunt at most [{SEEDS_MAX}]")
+    parser.add_argument("--ranges", type=int, default=3, help="number of searches, each with different seeds [3]")
+    parser.add_argument("--seeds", type=int, default=SEEDS_MAX, help=f"maximum seeds in one search [{SEEDS_MAX}]")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes [one per core]")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the facts there, too")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the results to this file")
     options = parser.parse_args(arguments)
     options.names = [ALIASES.get(name, name) for name in options.names]
     unknown = [name for name in options.names if name not in mutants()]

@@ -135,7 +135,7 @@ def answers_come_twice(patches: Patches) -> None:
     "A sloppy put uses no fallbacks.",
     (Check.AVAILABILITY,),
     SimOptions(seconds=20, faults=(ONE_DOWN,)),
-    "check A applies only if one node at a time is down",
+    "the availability check applies only if one node at a time is down",
 )
 def nobody_stands_in(patches: Patches) -> None:
     def plan(node: Any, placement: Any, strict: bool) -> Any:

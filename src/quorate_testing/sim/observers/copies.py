@@ -79,7 +79,7 @@ class Copies:
             or any(covers(clock, dot) for clock in self._durable_hints(member, stored_key, ""))
         ]
 
-    def home_knows(self, home: int, stored_key: bytes, clock: VersionVector) -> bool:
+    def replica_holds(self, home: int, stored_key: bytes, clock: VersionVector) -> bool:
         """True if the replica `home` durably holds everything that `clock` covers."""
         return descends(self._durable_clock(home, stored_key), clock)
 

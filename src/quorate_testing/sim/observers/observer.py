@@ -21,7 +21,7 @@ from quorate.storage.envelope import unpack
 from quorate.values.versions.attempts import is_derived
 from quorate_testing.sim.base.history import Violation, WriteEntry, covers, same_event
 from quorate_testing.sim.observers.record_invariants import check
-from quorate_testing.sim.observers.tombstones import Graves
+from quorate_testing.sim.observers.tombstones import CollectedTombstones
 
 
 class Observer:
@@ -35,7 +35,7 @@ class Observer:
         self.lifetimes_changed: dict[tuple[bytes, Dot], bool] = {}
         """(storage key, dot) of values whose lifetime was changed after they had been written."""
         self._seen_clocks: dict[tuple[bytes, Dot], VersionVector] = {}
-        self._learned: dict[tuple[bytes, Dot], VersionVector] = {}
+        self._replaced_in_second_round: dict[tuple[bytes, Dot], VersionVector] = {}
         """The clock that each dot replaced in the second round of its put."""
         self._dots_of_value: dict[tuple[bytes, bytes], list[Dot]] = {}
         self._dots_of_operation: dict[tuple[bytes, int], list[Dot]] = {}
@@ -46,7 +46,7 @@ class Observer:
         `home`."""
         self.on_hint_removed: Callable[[int, int, bytes, VersionVector], None] = lambda *hint: None
         """Called with (member, home, storage key, the clock that the hint held)."""
-        self.graves: Graves | None = None
+        self.tombstones: CollectedTombstones | None = None
         self.on_write: Callable[[int, Space, bytes, bytes | None], None] | None = None
         """Called with (member, space, key, value) before any check. The value is None for a deletion."""
 
@@ -59,37 +59,39 @@ class Observer:
             if not self._judges:
                 return
             if space == Space.DATA:
-                self._changed(member, key, old, new)
+                self._on_record_changed(member, key, old, new)
             elif space == Space.HINTS:
-                self._hinted(member, key, old, new)
+                self._on_hint_changed(member, key, old, new)
 
         return observe
 
-    def _changed(self, member: int, key: bytes, old: bytes | None, new: bytes | None) -> None:
+    def _on_record_changed(self, member: int, key: bytes, old: bytes | None, new: bytes | None) -> None:
         """A record was written, or removed (`new` None)."""
-        graves = self.graves
+        tombstones = self.tombstones
         if new is None:
             before = readable_record(key, old)
-            if graves is not None and before is not None:
-                graves.shrunk(member, key, before, None)
+            if tombstones is not None and before is not None:
+                tombstones.shrunk(member, key, before, None)
             return
         body = unpack(key, new)[2]
-        if graves is not None and key in graves.clocks:
-            graves.stored(member, key, decode_record(body))
+        if tombstones is not None and key in tombstones.clocks:
+            tombstones.stored(member, key, decode_record(body))
         self.stored(member, key, body, lambda: known_clock(key, old))
-        if graves is not None and old is not None and len(new) < len(old):
-            self._shrunk(graves, member, key, old, body)
+        if tombstones is not None and old is not None and len(new) < len(old):
+            self._on_record_shrunk(tombstones, member, key, old, body)
 
-    def _shrunk(self, graves: Graves, member: int, key: bytes, old: bytes, body: bytes) -> None:
+    def _on_record_shrunk(
+        self, tombstones: CollectedTombstones, member: int, key: bytes, old: bytes, body: bytes
+    ) -> None:
         before, after = readable_record(key, old), decode_record(body)
         if before is not None and before.clock == after.clock and len(after.siblings) < len(before.siblings):
             replaced: VersionVector = {}
-            for (of_key, dot), learned in self._learned.items():
+            for (of_key, dot), learned in self._replaced_in_second_round.items():
                 if of_key == key and covers(after.clock, dot):
                     replaced = join(replaced, learned)
-            graves.shrunk(member, key, before, after, replaced)
+            tombstones.shrunk(member, key, before, after, replaced)
 
-    def _hinted(self, member: int, stored_key: bytes, old: bytes | None, new: bytes | None) -> None:
+    def _on_hint_changed(self, member: int, stored_key: bytes, old: bytes | None, new: bytes | None) -> None:
         """A hint was written, or removed (`new` None)."""
         home, key = split_hint_key(stored_key)
         hint = readable_hint(stored_key, old)
@@ -117,7 +119,7 @@ class Observer:
     def second_round(self, key: bytes, dot: Dot, clock: VersionVector) -> None:
         """Record that the second round of the put `dot` also replaces what `clock` covers."""
         others = {**clock, dot[0]: min(clock.get(dot[0], 0), dot[1] - 1)}
-        for known in (self._learned, self._seen_clocks):
+        for known in (self._replaced_in_second_round, self._seen_clocks):
             known[key, dot] = join(known.get((key, dot), {}), others)
 
     def acknowledged(self, write: WriteEntry, clock: VersionVector) -> None:
@@ -176,10 +178,10 @@ class Observer:
         elif sibling.kind != TOMBSTONE:
             self._dots_of_value.setdefault((key, sibling.value), []).append(dot)
         if member_of(sibling.actor) == member:
-            self._seen_clocks[key, dot] = join(before(), surely_seen(record, dot))
+            self._seen_clocks[key, dot] = join(before(), clock_seen_by_coordinator(record, dot))
 
 
-def surely_seen(record: Record, dot: Dot) -> VersionVector:
+def clock_seen_by_coordinator(record: Record, dot: Dot) -> VersionVector:
     """Return the clock that the coordinator of `dot` certainly knew: all that its first record covers but lacks.
 
     The disk's previous state is too old, because events from the same turn are in the same batch. Siblings beside `dot`

@@ -48,7 +48,7 @@ class KnownRing(msgspec.Struct):
             found = self.placed[region, stored_key] = joint.of(int.from_bytes(stored_key[:2], "big"), scheme)
         return found
 
-    def homes_by_region(self, stored_key: bytes, region: str) -> list[tuple[int, ...]]:
+    def replicas_by_region(self, stored_key: bytes, region: str) -> list[tuple[int, ...]]:
         """The replicas of a key in each region that stores it, as the nodes of `region` group them.
 
         The groups differ while a region starts to store a bucket: its own nodes write to the old and the new replicas
@@ -80,7 +80,7 @@ class Rings:
         self.violations: list[Violation] = []
         self.on_newest: list[Callable[[Transition | None, StagedRing], None]] = []
         """Each callback receives the plan that was in progress, and the new newest ring."""
-        self.gone_by_now: Callable[[], list[int]] = list
+        self.versions_in_use: Callable[[], list[int]] = list
         """Returns the ring versions that the running members use."""
         self._learn(founding)
 
@@ -96,7 +96,7 @@ class Rings:
         """Record that a member has adopted the ring `value`."""
         last = self._gone_by.get(number, (0, 0))
         if value.position < last:
-            message = f"n{number} goes by the ring {value.position}, and went by {last} before"
+            message = f"n{number} uses the ring {value.position}, but used {last} before"
             self.violations.append(Violation("ring", message))
         if last in self._ids and last != value.position:
             self._left.append((self._now_us(), number, self._ids[last]))
@@ -111,7 +111,7 @@ class Rings:
         """Forget the ring of a member that lost its disk. It may start again with any ring."""
         self._gone_by.pop(number, None)
 
-    def homes_without(self, number: int, stored_key: bytes) -> list[tuple[int, ...]]:
+    def recent_replicas_without(self, number: int, stored_key: bytes) -> list[tuple[int, ...]]:
         """Return the key's replicas in each recent ring in which this member is not one of them."""
         found = [known.placement(stored_key).all_replicas for known in self.recent()]
         return [write_replicas for write_replicas in found if number not in write_replicas]
@@ -132,7 +132,7 @@ class Rings:
     def recent(self) -> list[KnownRing]:
         """Return the rings under which a request that completes now may have run."""
         now_us = self._now_us()
-        oldest = min(self.gone_by_now(), default=0)
+        oldest = min(self.versions_in_use(), default=0)
         self._recent = [
             known
             for known in self._recent
@@ -171,7 +171,7 @@ class Rings:
         replicas of its region. Any one of the lists is enough. Every recent ring contributes its own."""
         found: list[list[int]] = []
         for known in self.recent():
-            regions = known.homes_by_region(stored_key, region)
+            regions = known.replicas_by_region(stored_key, region)
             found += [
                 [member for member in write_replicas if member != home]
                 for write_replicas in regions
@@ -185,7 +185,7 @@ class Rings:
                 found += [list(chosen) for chosen in product(*regions)]
         return found
 
-    def one_kept_until_us(self, bucket: bytes) -> int:
+    def last_write_wins_until_us(self, bucket: bytes) -> int:
         """Return when a member last used a ring in which `bucket` keeps no siblings. -1 if none ever did."""
         members = {member.number: True for member in self.ring.members}
         gone_by = [(self._now_us(), number, self._ids[position]) for number, position in self._gone_by.items()]

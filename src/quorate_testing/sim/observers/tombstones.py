@@ -35,19 +35,19 @@ def dead_since_ms(sibling: Sibling) -> int:
     return max(written_ms, sibling.expiry_ms) if sibling.expiry_ms else 0
 
 
-def _names(sibling: Sibling) -> tuple[int, int]:
+def _operation_ids(sibling: Sibling) -> tuple[int, int]:
     """Return the operation ids by which another write can replace this sibling."""
     return sibling.operation, name_of_operation(sibling.operation) if sibling.operation else 0
 
 
-def _as_read(record: Record) -> list[Sibling]:
+def _siblings_as_read(record: Record) -> list[Sibling]:
     """Return the siblings with the expiry that readers see. A later value without a context shortens an earlier
     one's."""
     shown = {sibling.dot: sibling for sibling in live_siblings(record, 0)}
     return [shown.get(sibling.dot, sibling) for sibling in record.siblings]
 
 
-class Graves:
+class CollectedTombstones:
     """Collected siblings and the clocks of removed records, by storage key."""
 
     def __init__(
@@ -65,7 +65,7 @@ class Graves:
         self._known = known
         self.homes_of: Callable[[int, bytes], tuple[int, ...]] = lambda member, key: replicas(key)
         """Called with (member, storage key). Returns the key's replicas in the ring that this member uses."""
-        self.homes_of_late: Callable[[int, bytes], list[tuple[int, ...]]] = lambda member, key: [replicas(key)]
+        self.recent_replicas: Callable[[int, bytes], list[tuple[int, ...]]] = lambda member, key: [replicas(key)]
         """Like `homes_of`, for each recent ring in which this member is not a replica of the key."""
         self.has_left: Callable[[int], bool] = lambda member: False
         """Returns True for a former member, which needs only a majority of the replicas to take its data."""
@@ -103,18 +103,18 @@ class Graves:
                 self._remember(member, key, old.clock)
                 return
             if not self._is_dead(old):
-                self._given_up(member, key, old)
+                self._check_outdated_copy_removed(member, key, old)
                 return
         if new is None and member not in self.homes_of(member, key):
-            self._handed_over(member, key, old)
+            self._check_handover(member, key, old)
             return
         kept = {sibling.dot for sibling in new.siblings} if new is not None else set()
-        gone = [sibling for sibling in _as_read(old) if sibling.dot not in kept]
+        gone = [sibling for sibling in _siblings_as_read(old) if sibling.dot not in kept]
         horizon_ms = self._horizon_ms()
         alive = any(not 0 < dead_since_ms(sibling) <= horizon_ms for sibling in gone)
         if alive and winner(old.siblings).dot in kept and self.last_write_wins(key):
             return  # A conflict was resolved: the bucket had kept siblings, or a fallback had merged hints.
-        is_settled = new is not None and self.last_write_wins(key) and _is_settled(old, new)
+        is_settled = new is not None and self.last_write_wins(key) and _is_conflict_resolution(old, new)
         buried = self.siblings.setdefault(key, {})
         known = [one for one in gone if 0 < dead_since_ms(one) <= horizon_ms]
         known += new.siblings if new is not None else []
@@ -122,10 +122,10 @@ class Graves:
         """Operation ids of writes that have another surviving or dead version, which is the one that readers saw."""
         for sibling in gone:
             since_ms = dead_since_ms(sibling)
-            if (since_ms == 0 or since_ms > horizon_ms) and ended.isdisjoint(_names(sibling)):
+            if (since_ms == 0 or since_ms > horizon_ms) and ended.isdisjoint(_operation_ids(sibling)):
                 if replaced and covers(replaced, sibling.dot):
                     continue
-                if is_settled or (is_loser(sibling) and sibling not in without_losers(_as_read(old))):
+                if is_settled or (is_loser(sibling) and sibling not in without_losers(_siblings_as_read(old))):
                     buried[sibling.dot] = sibling
                     continue
                 early = f"dead since {since_ms}, the horizon is {horizon_ms}" if since_ms else "which lives"
@@ -138,12 +138,12 @@ class Graves:
     def _is_dead(self, record: Record) -> bool:
         """True if each write in the record has an attempt that has been dead for long enough to be collected."""
         horizon_ms = self._horizon_ms()
-        siblings = _as_read(record)
+        siblings = _siblings_as_read(record)
         dead = [sibling for sibling in siblings if 0 < dead_since_ms(sibling) <= horizon_ms]
         ended = {operation for sibling in dead for operation in (sibling.operation, *sibling.ends) if operation}
-        return all(sibling in dead or not ended.isdisjoint(_names(sibling)) for sibling in siblings)
+        return all(sibling in dead or not ended.isdisjoint(_operation_ids(sibling)) for sibling in siblings)
 
-    def _given_up(self, member: int, key: bytes, old: Record) -> None:
+    def _check_outdated_copy_removed(self, member: int, key: bytes, old: Record) -> None:
         """Check the removal of an outdated copy: its events must have been collected, or be on other replicas."""
         left = self.clocks.get(key, {})
         for other in self.homes_of(member, key):
@@ -152,11 +152,11 @@ class Graves:
                 return
             left = join(left, known)
         if not descends(left, old.clock):
-            message = f"n{member} removed {key!r} with the clock {old.clock}, and the others know {left}"
+            message = f"n{member} removed {key!r} with the clock {old.clock}, and the other replicas have {left}"
             self.violations.append(Violation(Check.TOMBSTONES, message))
 
     def _removed(self, member: int, key: bytes, clock: VersionVector) -> None:
-        for other, known in self._ignorant(member, key, clock, self.homes_of(member, key)):
+        for other, known in self._replicas_lacking(member, key, clock, self.homes_of(member, key)):
             message = f"n{member} removed {key!r} with the clock {clock}, and n{other} knows only {known}"
             self.violations.append(Violation(Check.TOMBSTONES, message))
         self._remember(member, key, clock)
@@ -167,19 +167,21 @@ class Graves:
     def _remember(self, member: int, key: bytes, clock: VersionVector) -> None:
         self._removed_by[member, key] = join(self._removed_by.get((member, key), {}), clock)
 
-    def _handed_over(self, member: int, key: bytes, old: Record) -> None:
+    def _check_handover(self, member: int, key: bytes, old: Record) -> None:
         """Check the removal of a record by a member that is no longer its replica."""
         if bucket_of_storage_key(key) == BUCKET_REGISTERS:
             return  # The record may have held an undecided write. `check_registers` covers the decided ones.
         # The member may have checked under the previous ring. New replicas get the record from the others.
-        late = self.homes_of_late(member, key)
-        lacking = [self._ignorant(member, key, old.clock, write_replicas) for write_replicas in late]
+        late = self.recent_replicas(member, key)
+        lacking = [self._replicas_lacking(member, key, old.clock, write_replicas) for write_replicas in late]
         minorities = [(len(write_replicas) - 1) // 2 if self.has_left(member) else 0 for write_replicas in late]
         if all(len(those) > minority for those, minority in zip(lacking, minorities, strict=True)):
-            message = f"n{member}, which keeps it no more, removed {key!r} with {old.clock}; others know {lacking}"
+            message = (
+                f"n{member}, which is no longer a replica, removed {key!r} with {old.clock}; others know {lacking}"
+            )
             self.violations.append(Violation("stray", message))
 
-    def _ignorant(
+    def _replicas_lacking(
         self, member: int, key: bytes, clock: VersionVector, write_replicas: tuple[int, ...]
     ) -> list[tuple[int, VersionVector]]:
         """Return the `write_replicas` that neither cover `clock` nor have collected the key, each with its clock."""
@@ -198,7 +200,7 @@ class Graves:
         buried = self.siblings[key]
         for sibling in record.siblings:
             if covers(clock, sibling.dot) and sibling.dot not in buried:
-                message = f"n{member} stored {sibling} of {key!r}: replaced before, by what has been collected"
+                message = f"n{member} stored {sibling} of {key!r}: a collected write had already replaced it"
                 self.violations.append(Violation(Check.RESURRECTION, message))
 
     def with_collected(self, key: bytes, final: Record) -> Record:
@@ -214,7 +216,7 @@ class Graves:
         return any(time_us <= until_us and covers(clock, dot) for time_us, clock in self.removals.get(key, ()))
 
 
-def _is_settled(old: Record, new: Record) -> bool:
+def _is_conflict_resolution(old: Record, new: Record) -> bool:
     """True if a value remains and all removed siblings were deleted, hidden or expiring, as when `conflicts`
     changes."""
     kept = {sibling.dot for sibling in new.siblings}

@@ -29,20 +29,20 @@ import msgspec
 from quorate.dynamo.versions.record import Dot
 from quorate_testing.sim.base.history import OK, UNKNOWN, History, ReadEntry, WriteEntry, covers
 from quorate_testing.sim.observers.observer import Observer
-from quorate_testing.sim.observers.tombstones import Graves
+from quorate_testing.sim.observers.tombstones import CollectedTombstones
 from quorate_testing.sim.registers.history import (
     LINEARIZABLE,
     NOT_LINEARIZABLE,
     READ,
     UNDECIDED,
     WRITE,
-    Judgement,
     Operation,
+    RegisterVerdict,
     Value,
 )
-from quorate_testing.sim.registers.zones import judge_zones
+from quorate_testing.sim.registers.zones import check_zones
 
-STRANGE: Final = "an event that no disk has shown"
+UNKNOWN_EVENT: Final = "an event that no disk has shown"
 
 
 class RegisterCounts(msgspec.Struct):
@@ -52,9 +52,9 @@ class RegisterCounts(msgspec.Struct):
     not_linearizable: int = 0
     unknown: int = 0
     operations: int = 0
-    first_bad: Judgement | None = None
+    first_bad: RegisterVerdict | None = None
 
-    def add(self, operations: list[Operation], judgement: Judgement) -> None:
+    def add(self, operations: list[Operation], judgement: RegisterVerdict) -> None:
         self.operations += len(operations)
         if judgement.verdict == LINEARIZABLE:
             self.linearizable += 1
@@ -75,11 +75,15 @@ class RegisterCounts(msgspec.Struct):
 
 
 def measure_registers(
-    history: History, keys: Collection[bytes], observer: Observer, quorum: int, graves: Graves | None = None
+    history: History,
+    keys: Collection[bytes],
+    observer: Observer,
+    quorum: int,
+    tombstones: CollectedTombstones | None = None,
 ) -> RegisterCounts:
     """Count how many of `keys` were linearizable. Keys without both a write and a read are not counted."""
     found = RegisterCounts()
-    for operations in registers_of(history, keys, observer, quorum, graves).values():
+    for operations in registers_of(history, keys, observer, quorum, tombstones).values():
         kinds = {operation.kind for operation in operations}
         if {READ, WRITE} <= kinds:
             found.add(operations, _judge(operations))
@@ -87,14 +91,18 @@ def measure_registers(
 
 
 def registers_of(
-    history: History, keys: Collection[bytes], observer: Observer, quorum: int, graves: Graves | None = None
+    history: History,
+    keys: Collection[bytes],
+    observer: Observer,
+    quorum: int,
+    tombstones: CollectedTombstones | None = None,
 ) -> dict[bytes, list[Operation]]:
     """Return the register operations of each of `keys` that was never collected.
 
     `keys` are storage keys in strict last-write-wins buckets. `quorum` is a majority of their replicas, and the
     smallest r and w that count.
     """
-    wanted = {key: True for key in keys if graves is None or key not in graves.clocks}
+    wanted = {key: True for key in keys if tombstones is None or key not in tombstones.clocks}
     writes: dict[bytes, list[WriteEntry]] = {key: [] for key in wanted}
     reads: dict[bytes, list[ReadEntry]] = {key: [] for key in wanted}
     for write in history.writes:
@@ -114,8 +122,8 @@ def _register(
     dots = observer.dots.get(key, {})
     latest_first = sorted(dots, key=lambda dot: (dots[dot].time, *dot), reverse=True)
     for read in reads:
-        seen = _standing(read, latest_first)
-        value: Value = None if seen is None else number_of.get(seen, STRANGE)
+        seen = _event_seen(read, latest_first)
+        value: Value = None if seen is None else number_of.get(seen, UNKNOWN_EVENT)
         operations.append(Operation(READ, value, read.invoked_us, read.completed_us, name=f"session {read.session}"))
     return operations
 
@@ -133,14 +141,14 @@ def _write(write: WriteEntry, quorum: int) -> Operation:
     )
 
 
-def _standing(read: ReadEntry, latest_first: list[Dot]) -> Dot | None:
+def _event_seen(read: ReadEntry, latest_first: list[Dot]) -> Dot | None:
     """Return the event that the read saw: its sibling, or else the latest event that its clock covers, or None."""
     if read.siblings:
         return read.siblings[0].dot
     return next((dot for dot in latest_first if covers(read.clock, dot)), None)
 
 
-def _judge(operations: list[Operation]) -> Judgement:
-    if any(operation.value == STRANGE for operation in operations):
-        return Judgement(UNDECIDED, "a read saw an event that no disk has shown")
-    return judge_zones(operations)
+def _judge(operations: list[Operation]) -> RegisterVerdict:
+    if any(operation.value == UNKNOWN_EVENT for operation in operations):
+        return RegisterVerdict(UNDECIDED, "a read saw an event that no disk has shown")
+    return check_zones(operations)

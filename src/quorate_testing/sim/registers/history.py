@@ -88,7 +88,7 @@ UNDECIDED: Final = "unknown"
 """The checker reached its bound, or does not support this history. This never counts as a pass."""
 
 
-class Judgement(msgspec.Struct, frozen=True):
+class RegisterVerdict(msgspec.Struct, frozen=True):
     """The verdict on one register."""
 
     verdict: Verdict

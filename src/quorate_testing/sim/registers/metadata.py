@@ -37,12 +37,12 @@ from quorate_testing.sim.registers.history import (
     READ,
     UNDECIDED,
     WRITE,
-    Judgement,
     Operation,
+    RegisterVerdict,
     Value,
 )
 from quorate_testing.sim.registers.search import STATES_MAX, search
-from quorate_testing.sim.registers.zones import judge_zones
+from quorate_testing.sim.registers.zones import check_zones
 
 CHECK: Final = Check.METADATA
 PLANS: Final = "the plan under way"
@@ -104,7 +104,7 @@ class OperatorLog:
         by = "the newest ring"
         if self._plan is not None and plan is None:
             end = Operation(CAS, None, since_us, now_us, expected=self._plan, name=by)
-            self._sight(PLANS, end)
+            self._observe(PLANS, end)
         if plan is not None:
             self._under_way[plan] = True
         self._plan = plan
@@ -118,9 +118,9 @@ class OperatorLog:
     def _read(self, register: str, value: Value, since_us: int, now_us: int, by: str) -> None:
         if value == self._beginnings.get(register):
             value = None
-        self._sight(register, Operation(READ, value, since_us, now_us, name=by))
+        self._observe(register, Operation(READ, value, since_us, now_us, name=by))
 
-    def _sight(self, register: str, operation: Operation) -> None:
+    def _observe(self, register: str, operation: Operation) -> None:
         assert len(self.sights) < ORDERS_MAX, "a run has so many sights at most"
         self.sights.append((register, operation))
 
@@ -163,7 +163,7 @@ def check_metadata(log: OperatorLog, quiet_us: int, states_max: int = STATES_MAX
     findings = MetadataFindings()
     for register in log.registers():
         operations = log.operations(register, quiet_us)
-        judgement = search(operations, states_max) if register == PLANS else judge_zones(operations)
+        judgement = search(operations, states_max) if register == PLANS else check_zones(operations)
         findings.counts[judgement.verdict] += 1
         findings.operations += len(operations)
         if judgement.verdict == NOT_LINEARIZABLE:
@@ -179,5 +179,5 @@ def outcome_of(reply: Admin | Failure) -> Outcome:
     return UNKNOWN if reply.kind == "unknown" else FAILED
 
 
-def _message(register: str, judgement: Judgement) -> str:
-    return f"what operators did to {register!r} has no order: {judgement.explanation}"
+def _message(register: str, judgement: RegisterVerdict) -> str:
+    return f"the history of {register!r} is not linearizable: {judgement.explanation}"

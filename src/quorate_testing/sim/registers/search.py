@@ -8,7 +8,7 @@ nothing fits. The problem is NP-complete (Gibbons and Korach, 1997), so three ru
   immediately, because no other operation can notice it. (A write of the current value is different: it could change the
   value later.)
 - *Unobserved operations are optional.* An operation with an unknown outcome is tried only if some result may depend on
-  its value (see `_Noticed`).
+  its value (see `_ObservedValues`).
 
 The number of visited states is bounded. At the bound, the verdict is "unknown", which never counts as a pass.
 
@@ -36,8 +36,8 @@ from quorate_testing.sim.registers.history import (
     UNDECIDED,
     WRITE,
     Expected,
-    Judgement,
     Operation,
+    RegisterVerdict,
     Value,
     checked,
 )
@@ -48,17 +48,17 @@ INCREMENTS_MAX: Final = 8
 """With more increments of unknown outcome than this, every value counts as observed."""
 
 
-def search(operations: Sequence[Operation], states_max: int = STATES_MAX) -> Judgement:
+def search(operations: Sequence[Operation], states_max: int = STATES_MAX) -> RegisterVerdict:
     """Check reads, writes, compare-and-sets and increments for linearizability, in at most `states_max` states. Raises
     `ValueError` as `history.checked` does."""
     said = checked(operations)
-    noticed = _Noticed(said)
+    noticed = _ObservedValues(said)
     # An increment may lead to an observed value from only some values. The search finds out which.
     kept = [one for one in said if one.outcome != UNKNOWN or one.kind == ADD or noticed.may_be(one.value)]
     return _Search(kept, noticed, states_max).run()
 
 
-class _Noticed:
+class _ObservedValues:
     """The values that a result may depend on: those that were read or expected, and those that increments of unknown
     outcome can turn into one of them."""
 
@@ -82,7 +82,7 @@ class _Noticed:
 
 
 class _Search:
-    def __init__(self, operations: list[Operation], noticed: _Noticed, states_max: int) -> None:
+    def __init__(self, operations: list[Operation], noticed: _ObservedValues, states_max: int) -> None:
         self._operations = sorted(operations, key=lambda operation: operation.invoked_us)
         self._noticed = noticed
         self._states_max = states_max
@@ -93,14 +93,14 @@ class _Search:
         self._stuck: tuple[int, Value] = (0, None)
         """The state at the end of the longest valid order so far."""
 
-    def run(self) -> Judgement:
-        done, value = self._settled(0, None)
+    def run(self) -> RegisterVerdict:
+        done, value = self._apply_reads(0, None)
         paths: list[Iterator[tuple[int, Value]]] = []
         while done & self._must != self._must:
             if (done, value) not in self._seen:
                 if len(self._seen) >= self._states_max:
-                    text = f"nobody knows after {self._states_max} states of {len(self._operations)} operations"
-                    return Judgement(UNDECIDED, text, (), len(self._seen))
+                    text = f"undecided after {self._states_max} states of {len(self._operations)} operations"
+                    return RegisterVerdict(UNDECIDED, text, (), len(self._seen))
                 self._seen.add((done, value))
                 self._note(done, value)
                 paths.append(self._next(done, value))
@@ -108,9 +108,9 @@ class _Search:
             while paths and (step := next(paths[-1], None)) is None:
                 paths.pop()
             if step is None:
-                return self._bad()
+                return self._violation()
             done, value = step
-        return Judgement(LINEARIZABLE, states=len(self._seen))
+        return RegisterVerdict(LINEARIZABLE, states=len(self._seen))
 
     def _candidates(self, done: int) -> list[int]:
         """Return the operations that may come next, because no remaining operation completed before they were
@@ -137,7 +137,7 @@ class _Search:
             return False
         return operation.ends_us < self._operations[done.bit_length() - 1].invoked_us
 
-    def _settled(self, done: int, value: Value) -> tuple[int, Value]:
+    def _apply_reads(self, done: int, value: Value) -> tuple[int, Value]:
         """Return `done` plus all operations that may come next, fit `value`, and do not change it."""
         while True:
             before = done
@@ -147,7 +147,7 @@ class _Search:
             least_us = min((one.ends_us for _, one in candidates if one.outcome == UNKNOWN), default=NEVER_US)
             for index, operation in candidates:
                 quiet = operation.kind != WRITE and not isinstance(operation.expected, Expected)
-                quiet = quiet and _fits(operation, value) and _after(operation, value) == value
+                quiet = quiet and _fits(operation, value) and _value_after(operation, value) == value
                 if quiet and operation.outcome == OK and operation.invoked_us <= least_us:
                     done |= 1 << index
             if done == before:
@@ -158,16 +158,16 @@ class _Search:
         for index in self._candidates(done):
             operation = self._operations[index]
             if _fits(operation, value):
-                after = _after(operation, value)
+                after = _value_after(operation, value)
                 if operation.outcome == OK or self._noticed.may_be(after):
-                    yield self._settled(done | 1 << index, after)
+                    yield self._apply_reads(done | 1 << index, after)
 
     def _note(self, done: int, value: Value) -> None:
         length = (done & self._must).bit_count()
         if length > self._longest:
             self._longest, self._stuck = length, (done, value)
 
-    def _bad(self) -> Judgement:
+    def _violation(self) -> RegisterVerdict:
         done, value = self._stuck
         stuck = [self._operations[index] for index in self._candidates(done)]
         stuck = [operation for operation in stuck if operation.outcome == OK] or stuck
@@ -176,7 +176,7 @@ class _Search:
         )
         text += " goes on from there or from elsewhere; next might come: "
         text += "; ".join(operation.text() for operation in stuck[:OFFENDERS_SHOWN_MAX])
-        return Judgement(NOT_LINEARIZABLE, text, tuple(stuck), len(self._seen))
+        return RegisterVerdict(NOT_LINEARIZABLE, text, tuple(stuck), len(self._seen))
 
 
 def _fits(operation: Operation, value: Value) -> bool:
@@ -191,7 +191,7 @@ def _fits(operation: Operation, value: Value) -> bool:
     return True
 
 
-def _after(operation: Operation, value: Value) -> Value:
+def _value_after(operation: Operation, value: Value) -> Value:
     """Return the register's value after `operation`, which must fit `value`."""
     if operation.kind == ADD:
         assert isinstance(operation.value, int) and (value is None or isinstance(value, int)), "numbers are added"

@@ -47,14 +47,14 @@ from quorate_testing.sim.registers.history import (
     READ,
     UNDECIDED,
     WRITE,
-    Judgement,
     Operation,
+    RegisterVerdict,
     Value,
     checked,
 )
 
 LONG_AGO_US = -(1 << 62)
-BEGINNING = Operation(WRITE, "nothing yet", LONG_AGO_US, LONG_AGO_US, name="the beginning")
+INITIAL_WRITE = Operation(WRITE, "nothing yet", LONG_AGO_US, LONG_AGO_US, name="the beginning")
 
 
 class Zone(msgspec.Struct, frozen=True):
@@ -87,35 +87,37 @@ class Zone(msgspec.Struct, frozen=True):
         return f"{self.value!r} is in [{self.earliest.text()}] and in [{self.latest.text()}]"
 
 
-def judge_zones(operations: Sequence[Operation]) -> Judgement:
+def check_zones(operations: Sequence[Operation]) -> RegisterVerdict:
     """Check reads and unique writes for linearizability. The verdict is undecided if a value was written twice, or if
     there is a compare-and-set. Raises `ValueError` as `checked` does."""
     said = checked(operations)
-    writes: dict[Value, Operation] = {None: BEGINNING}
+    writes: dict[Value, Operation] = {None: INITIAL_WRITE}
     reads: dict[Value, list[Operation]] = {}
     for operation in said:
         if operation.kind == CAS:
-            return Judgement(UNDECIDED, f"zones cannot judge a compare-and-set: {operation.text()}", (operation,))
+            return RegisterVerdict(UNDECIDED, f"zones cannot judge a compare-and-set: {operation.text()}", (operation,))
         if operation.kind == READ:
             reads.setdefault(operation.value, []).append(operation)
         elif operation.value in writes:
             twice = (writes[operation.value], operation)
-            return Judgement(UNDECIDED, f"zones cannot judge a value that is written twice: {_show(twice)}", twice)
+            return RegisterVerdict(
+                UNDECIDED, f"zones cannot judge a value that is written twice: {_show(twice)}", twice
+            )
         else:
             writes[operation.value] = operation
     for value, found in reads.items():
         write = writes.get(value)
         first = min(found, key=lambda read: read.ends_us)
         if write is None:
-            return _bad(f"nobody wrote what was read: {first.text()}", first)
+            return _violation(f"a read returned a value that was never written: {first.text()}", first)
         if first.ends_us < write.invoked_us:
-            return _bad(f"what was read had not been written yet: {_show((first, write))}", first, write)
+            return _violation(f"a read returned a value before it was written: {_show((first, write))}", first, write)
     return _judge(
-        [_zone(value, write, reads.get(value, [])) for value, write in writes.items() if _counts(write, reads)]
+        [_zone(value, write, reads.get(value, [])) for value, write in writes.items() if _took_effect(write, reads)]
     )
 
 
-def _counts(write: Operation, reads: dict[Value, list[Operation]]) -> bool:
+def _took_effect(write: Operation, reads: dict[Value, list[Operation]]) -> bool:
     """True if `write` certainly took effect."""
     return write.outcome != UNKNOWN or write.value in reads
 
@@ -129,30 +131,30 @@ def _zone(value: Value, write: Operation, reads: list[Operation]) -> Zone:
     )
 
 
-def _judge(zones: list[Zone]) -> Judgement:
+def _judge(zones: list[Zone]) -> RegisterVerdict:
     """Check conditions 2 and 3 of the module's docstring."""
     forward = sorted((zone for zone in zones if zone.forward), key=lambda zone: (zone.completed_us, zone.invoked_us))
     for before, after in pairwise(forward):
         # If no neighbours overlap, each zone ends before the next begins, so no others overlap either.
         if after.completed_us < before.invoked_us:
-            return _clash(before, after, "must be there at one time")
+            return _conflict(before, after, "must be there at one time")
     begins = [zone.completed_us for zone in forward]
     for zone in zones:
         if zone.forward:
             continue
         index = bisect_left(begins, zone.invoked_us) - 1
         if index >= 0 and zone.completed_us < forward[index].invoked_us:
-            return _clash(zone, forward[index], "must come and go while the other is there")
-    return Judgement(LINEARIZABLE)
+            return _conflict(zone, forward[index], "must come and go while the other is there")
+    return RegisterVerdict(LINEARIZABLE)
 
 
-def _clash(one: Zone, other: Zone, text: str) -> Judgement:
+def _conflict(one: Zone, other: Zone, text: str) -> RegisterVerdict:
     offenders = dict.fromkeys((one.earliest, one.latest, other.earliest, other.latest))
-    return _bad(f"{one.value!r} {text}: {one.text()}; {other.text()}", *offenders)
+    return _violation(f"{one.value!r} {text}: {one.text()}; {other.text()}", *offenders)
 
 
-def _bad(explanation: str, *offenders: Operation) -> Judgement:
-    return Judgement(NOT_LINEARIZABLE, explanation, offenders)
+def _violation(explanation: str, *offenders: Operation) -> RegisterVerdict:
+    return RegisterVerdict(NOT_LINEARIZABLE, explanation, offenders)
 
 
 def _show(operations: Sequence[Operation]) -> str:

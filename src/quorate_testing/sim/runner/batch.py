@@ -99,7 +99,7 @@ def run_twice(seeds: Iterable[int], options: SimOptions, jobs: int) -> Iterator[
 def _difference(first: Outcome, second: Outcome, options: SimOptions) -> Difference:
     where = [f"the {name}" for name in first.__struct_fields__ if getattr(first, name) != getattr(second, name)]
     if first.trace_hash != second.trace_hash:
-        sides = [_events_elsewhere(first.seed, options, hash_seed) for hash_seed in HASH_SEEDS]
+        sides = [_events_in_new_process(first.seed, options, hash_seed) for hash_seed in HASH_SEEDS]
         where = [_first_difference(*sides)]
     return Difference(first.seed, first.trace_hash, second.trace_hash, ", ".join(where))
 
@@ -108,7 +108,7 @@ Events = list[tuple[str, str]]
 """For each event, the trace hash up to that event and its transcript line."""
 
 
-def _events_elsewhere(seed: int, options: SimOptions, hash_seed: int) -> Events:
+def _events_in_new_process(seed: int, options: SimOptions, hash_seed: int) -> Events:
     with Workers(events_of, 1, limit_s=2 * limit_s(options), hash_seed=hash_seed) as workers:
         for result in workers.results([(seed, options)]):
             return [("", str(result))] if isinstance(result, WorkerLost) else result

@@ -76,7 +76,7 @@ EXPECTED: dict[str, tuple[str, ...]] = {
 
 PLAIN = frozenset({"forwards", "exchanges", "exchange_bytes", "partitions_compared", "probes"})
 """Counters that rise in every healthy cluster."""
-_OF_TABLES = (
+_TABLE_COUNTERS = (
     "PutItem",
     "UpdateItem",
     "DeleteItem",
@@ -86,8 +86,8 @@ _OF_TABLES = (
     "Scan",
     "GetRecords",
 )
-_OF_REDIS = ("command", "multi", "script", "pipelined")
-ACKNOWLEDGED = tuple(f"{name} ok" for name in ("get", "put", "list", *_OF_REDIS, *_OF_TABLES))
+_REDIS_COUNTERS = ("command", "multi", "script", "pipelined")
+ACKNOWLEDGED = tuple(f"{name} ok" for name in ("get", "put", "list", *_REDIS_COUNTERS, *_TABLE_COUNTERS))
 
 
 def states_of(outcome: Outcome) -> dict[str, int]:

@@ -11,7 +11,7 @@ from quorate_testing.sim.mutants.registry import Mutant
 from quorate_testing.sim.runner.mutant_search import Hunt, median_seeds
 
 
-class MutantFound(msgspec.Struct, frozen=True):
+class MutantResult(msgspec.Struct, frozen=True):
     """The results for one planted bug, from several searches with different first seeds."""
 
     name: str
@@ -29,17 +29,17 @@ class MutantFound(msgspec.Struct, frozen=True):
     """The checks that found the bug first."""
 
 
-class MutantFacts(msgspec.Struct, frozen=True):
+class MutantReport(msgspec.Struct, frozen=True):
     """The results for all planted bugs. `seeds_max` is the maximum number of seeds in one search."""
 
     ranges: int
     seeds_max: int
-    mutants: list[MutantFound]
+    mutants: list[MutantResult]
 
 
-def found(mutant: Mutant, hunts: Sequence[Hunt]) -> MutantFound:
+def found(mutant: Mutant, hunts: Sequence[Hunt]) -> MutantResult:
     """Summarize the searches for one mutant. `hunts` is empty if there were none."""
-    return MutantFound(
+    return MutantResult(
         name=mutant.name,
         bug=mutant.bug,
         checks=mutant.checks,

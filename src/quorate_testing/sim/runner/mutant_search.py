@@ -67,7 +67,7 @@ def seen_by(mutant: Mutant, outcome: Outcome) -> Violation | None:
     return next((found for found in outcome.violations if found.check in mutant.checks), None)
 
 
-def hunt_ranges(
+def search_ranges(
     mutant: Mutant,
     ranges: int,
     seeds_max: int = SEEDS_MAX,

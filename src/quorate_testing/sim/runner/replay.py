@@ -51,7 +51,7 @@ def replay_command(seed: int, options: SimOptions) -> str:
     if options.faults != defaults.faults:
         words.append(f"--faults '{_abbreviated(options.faults)}'")
     if options.skipped:
-        words.append(f"--skip {ranges_of(options.skipped)}")
+        words.append(f"--skip {format_fault_ranges(options.skipped)}")
     assert {*_DIRECT, "small_pages", "slow_reads", "features", "faults", "skipped"} == set(
         msgspec.structs.asdict(options)
     ), "an option that it does not tell"
@@ -65,7 +65,7 @@ def _abbreviated(kinds: tuple[str, ...]) -> str:
     return text.strip(",")
 
 
-def ranges_of(names: Iterable[str]) -> str:
+def format_fault_ranges(names: Iterable[str]) -> str:
     """("f1", "f2", "f3", "m2") → "f1-f3,m2". Names of another form stay as they are."""
     numbers: dict[str, set[int]] = {}
     others: list[str] = []
@@ -85,8 +85,8 @@ def ranges_of(names: Iterable[str]) -> str:
     return ",".join(parts + sorted(set(others)))
 
 
-def names_of(text: str) -> tuple[str, ...]:
-    """The inverse of `ranges_of`; raises `CallerError`."""
+def parse_fault_ranges(text: str) -> tuple[str, ...]:
+    """The inverse of `format_fault_ranges`; raises `CallerError`."""
     names: dict[str, None] = {}
     for part in filter(None, (part.strip() for part in text.split(","))):
         found = _RANGE.fullmatch(part)

@@ -31,7 +31,7 @@ SECONDS_MIN = 1.0
 PRECISION_SHARE = 0.05
 """The run's length is bisected to this relative precision, or to half a second."""
 
-DRAWN = ("clients", "nodes")
+SEED_CHOSEN_OPTIONS = ("clients", "nodes")
 """Options that are 0 where the seed chooses."""
 DRAWN_MAX = 8
 
@@ -168,7 +168,7 @@ class Shrinker:
             ("cold_keys", 0),
             ("nodes", 1),
         ):
-            present: int = getattr(self.options, name) or (DRAWN_MAX if name in DRAWN else 0)
+            present: int = getattr(self.options, name) or (DRAWN_MAX if name in SEED_CHOSEN_OPTIONS else 0)
             sizes = sorted({least, least + 1, least + 2, present // 2, present - 1})
             smaller = [self._changed(**{name: size}) for size in sizes if least <= size < present]
             if smaller:

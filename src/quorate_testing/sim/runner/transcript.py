@@ -41,7 +41,7 @@ _SUBJECT_OF = {
 }
 DISK = "disk"
 SUBJECTS = ("faults", "clients", "frames", "connections", DISK)
-ASKED_MAX = 100_000
+PENDING_REQUESTS_MAX = 100_000
 """Maximum number of tracked peer requests about the key that await a reply."""
 
 MARK = "!!!"
@@ -51,7 +51,7 @@ FOUND = "violation found by"
 
 LEGEND = """\
 Times are virtual milliseconds. c1, c2 … are clients, n1, n2 … nodes, f1, m1 … the names of faults (--skip f1,m1).
-  c1 → n2  PUT bucket:key "value"     a client's request reaches for n2     n2 → c1  DONE     its answer
+  c1 → n2  PUT bucket:key "value"     a client's request to n2              n2 → c1  DONE     its answer
   n1 → n3  Write #417 bucket:key      a frame arrives at n3; LOST: it never does; a reply has its request's number
   n3/905:2                            a dot: event 2 of the actor of n3 whose epoch ends in 905
   {n3/905:2 n1/113:7}                 a clock or context     [n3/905:2="value", n1/113:7=†]  siblings; † is a tombstone
@@ -78,9 +78,9 @@ class Transcript:
         self._marks = [msgspec.msgpack.encode(key) for key in self._keys]
         fitting = ("faults", "clients", "frames", DISK) if about else SUBJECTS[:-1]
         self._subjects = {*(only or fitting)}
-        self._asking: dict[int, None] = {}
+        self._clients_on_key: dict[int, None] = {}
         """Clients whose current request concerns the key."""
-        self._asked: dict[tuple[int, int], None] = {}
+        self._pending_requests: dict[tuple[int, int], None] = {}
         """(sender, id) of the peer requests about the key that await a reply."""
         self.found: list[tuple[int, str]] = []
         """(time in microseconds, text) of each violation, in the order of discovery."""
@@ -98,9 +98,9 @@ class Transcript:
         elif kind in (KIND_INVOKE, KIND_RESULT):
             text = line()
             if self._concerns_client(-actor, kind, text):
-                self._tell(time_us, text)
+                self._print_line(time_us, text)
         elif kind == KIND_FAULT or not self._keys:
-            self._tell(time_us, line())
+            self._print_line(time_us, line())
 
     def look(self, time_us: int) -> None:
         """Print the violations found since the last call."""
@@ -114,21 +114,21 @@ class Transcript:
                 known.remove(text)  # A violation that is found twice is printed twice.
                 continue
             self.found.append((time_us, text))
-            self._tell(time_us, f"{MARK} {text}")
+            self._print_line(time_us, f"{MARK} {text}")
 
-    def _tell(self, time_us: int, text: str) -> None:
+    def _print_line(self, time_us: int, text: str) -> None:
         self._write(f"{time_us / 1000:12.3f}  {text}")
 
     def _concerns_client(self, client: int, kind: int, text: str) -> bool:
         if not self._keys:
             return True
         if kind == KIND_RESULT:
-            return client in self._asking
+            return client in self._clients_on_key
         names = [f"{bucket.decode()}:{key.decode()}" for bucket, key in self._names]
         if any(name in text.split() for name in names):
-            self._asking[client] = None
+            self._clients_on_key[client] = None
             return True
-        self._asking.pop(client, None)
+        self._clients_on_key.pop(client, None)
         return False
 
     def _frame(self, time_us: int, target: int, kind: int, frame: bytes, line: Callable[[], str]) -> None:
@@ -139,7 +139,7 @@ class Transcript:
             messages = [message for message in messages if self._concerns(message, source, target)]
         if messages:
             lost = "LOST " if kind == KIND_LOST else ""
-            self._tell(time_us, f"{ends}  {lost}{'  '.join(describe_message(message) for message in messages)}")
+            self._print_line(time_us, f"{ends}  {lost}{'  '.join(describe_message(message) for message in messages)}")
 
     def _concerns(self, message: PeerMessage, source: int, target: int) -> bool:
         """True if the message is about the key, or replies to one that was."""
@@ -150,9 +150,9 @@ class Transcript:
             encoded = msgspec.msgpack.encode(message)
             about = any(mark in encoded for mark in self._marks)
         number: int = getattr(message, "id", 0)
-        if about and number and len(self._asked) < ASKED_MAX:
-            self._asked[source, number] = None
-        return about or (target, number) in self._asked
+        if about and number and len(self._pending_requests) < PENDING_REQUESTS_MAX:
+            self._pending_requests[source, number] = None
+        return about or (target, number) in self._pending_requests
 
     def _on_write(self, member: int, space: Space, key: bytes, value: bytes | None) -> None:
         if space == Space.META:
@@ -164,7 +164,7 @@ class Transcript:
             what, stored_key = f"record {describe_key(key)}", key
         if not self._keys or stored_key in self._keys:
             size = "removed" if value is None else f"{len(value)} bytes"
-            self._tell(self._simulation.loop.now_us, f"n{member} disk  {what}, {size}")
+            self._print_line(self._simulation.loop.now_us, f"n{member} disk  {what}, {size}")
 
 
 def keys_about(

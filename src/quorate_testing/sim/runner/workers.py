@@ -93,7 +93,7 @@ class Workers(Generic[Task, Result]):
                 if index < 0:
                     exhausted = True
                     break
-                self._give(worker, (call, index), cast(Task, task))
+                self._assign_task(worker, (call, index), cast(Task, task))
                 given += 1
             if yielded in found:
                 yield found.pop(yielded)
@@ -115,7 +115,7 @@ class Workers(Generic[Task, Result]):
         self._workers.append(worker)
         return worker
 
-    def _give(self, worker: _Worker, ticket: tuple[int, int], task: Task) -> None:
+    def _assign_task(self, worker: _Worker, ticket: tuple[int, int], task: Task) -> None:
         worker.ticket = ticket
         worker.deadline_s = time.monotonic() + self._limit_s
         with suppress(OSError):  # The worker has died. Waiting for its result will report that.
@@ -145,7 +145,7 @@ class Workers(Generic[Task, Result]):
                 return result
             except (EOFError, OSError):
                 worker.process.join(JOIN_TIMEOUT_S)
-                reason = f"ended by itself with exit code {worker.process.exitcode}"
+                reason = f"exited with code {worker.process.exitcode}"
         worker.end()
         self._workers.remove(worker)
         self._lost_in_a_row += 1

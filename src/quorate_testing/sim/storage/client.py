@@ -28,14 +28,14 @@ ATTEMPTS_MAX = 4
 CONTEXTS_REMEMBERED = 4
 LISTED_MAX: Final = 1_000
 COLD_SHARE = 0.2
-HASTE_SHARE: Final = 0.15
+OVERWRITE_SHARE: Final = 0.15
 """Share of acknowledged puts after which the client immediately overwrites the key, through any node."""
-HASTE_MAX_MS: Final = 0.5
+OVERWRITE_DELAY_MAX_MS: Final = 0.5
 BURST_INTERVAL_US: Final = 100_000
 LIST_SHARE = 0.01
 TTL_MAX_MS = 6_000
 
-Answered = WriteEntry | ReadEntry | None
+ContextOrigin = WriteEntry | ReadEntry | None
 """The client's put or read whose reply supplied a context."""
 
 
@@ -46,27 +46,27 @@ class Client:
         self.number = number
         self.rng = rng
         self._workload = workload
-        self._contexts: dict[bytes, list[tuple[Context, Source, Answered]]] = {}
+        self._contexts: dict[bytes, list[tuple[Context, Source, ContextOrigin]]] = {}
         self._written = 0
         self._attempts = 0
-        self._in_haste: tuple[bytes, bytes] | None = None
+        self._next_overwrite: tuple[bytes, bytes] | None = None
         """The bucket and key that the client overwrites next."""
         self.resting = False
         self._think_min_ms = 20.0 * pace
         self._think_mean_ms = rng.uniform(60.0, 180.0) * pace
 
     def think(self) -> None:
-        if self._in_haste is not None:
-            delay_ms = self.rng.uniform(0.0, HASTE_MAX_MS)
+        if self._next_overwrite is not None:
+            delay_ms = self.rng.uniform(0.0, OVERWRITE_DELAY_MAX_MS)
         else:
             delay_ms = self._think_min_ms + self.rng.exponential(self._think_mean_ms)
         loop = self._workload.cluster.loop
         time_us = loop.now_us + int(delay_ms * 1000)
-        if self._workload.bursts and self._in_haste is None:
+        if self._workload.bursts and self._next_overwrite is None:
             time_us = max(loop.now_us // BURST_INTERVAL_US + 1, round(time_us / BURST_INTERVAL_US)) * BURST_INTERVAL_US
-        loop.at(time_us, self._act)
+        loop.at(time_us, self._send_request)
 
-    def _act(self) -> None:
+    def _send_request(self) -> None:
         workload = self._workload
         self.resting = workload.resting
         if not workload.issuing or self.resting:
@@ -79,7 +79,7 @@ class Client:
         timeout_ms = 300 + rng.below(700)
         node = self._any_node()
         kind = rng.random()
-        in_haste, self._in_haste = self._in_haste, None
+        in_haste, self._next_overwrite = self._next_overwrite, None
         if in_haste is not None:
             (bucket, key), kind = in_haste, 1.0
         if kind < LIST_SHARE:
@@ -104,7 +104,7 @@ class Client:
         style = 0.7 if in_haste else rng.random()
         delete = rng.chance(deletes)
         operation = self.number << 32 | self._written if delete or rng.chance(0.5) else 0
-        context, source, answered = self._recalled(stored_key, style)  # An immediate overwrite has no context.
+        context, source, answered = self._choose_context(stored_key, style)  # An immediate overwrite has no context.
         w = self._workload.fixed(bucket, rng.choice((0, 0, 0, 0, 0, 0, 1, 1, 2, 3)))
         strict = rng.chance(0.1)
         lifetime = rng.random()
@@ -141,7 +141,7 @@ class Client:
         )
         return put, entry
 
-    def _recalled(self, stored_key: bytes, style: float) -> tuple[Context | None, Source, Answered]:
+    def _choose_context(self, stored_key: bytes, style: float) -> tuple[Context | None, Source, ContextOrigin]:
         """Choose the key's latest context, an old one, the empty one, or none. Also returns where it came from."""
         contexts = self._contexts.get(stored_key, [])
         if style < 0.55 and contexts:
@@ -181,8 +181,8 @@ class Client:
             self._on_acknowledged(attempt, entry, result)
             if self.rng.chance(0.5):
                 self._remember(entry.storage_key, result.context, "put", entry)
-            if self.rng.chance(HASTE_SHARE):
-                self._in_haste = request.bucket, request.key
+            if self.rng.chance(OVERWRITE_SHARE):
+                self._next_overwrite = request.bucket, request.key
         elif unknown:
             self._workload.count("put unknown")
             entry.attempts_unknown += 1
@@ -209,7 +209,7 @@ class Client:
     def _on_listed(self, request: KeysRequest, result: KeysPage, attempt: Attempt, now_us: int) -> None:
         """Record a listing, but only of a strict bucket, because listings do not include fallbacks."""
         if request.bucket in self._workload.strict_buckets and not result.cursor:
-            wall_ms = self._workload.wall_before(attempt)
+            wall_ms = self._workload.wall_time_reached(attempt)
             self._workload.history.listings.append(
                 ListEntry(
                     request.bucket,
@@ -232,14 +232,14 @@ class Client:
             result.context.clock,
             result.siblings,
             strict=request.bucket in self._workload.strict_buckets,
-            wall_ms=self._workload.wall_before(attempt),
+            wall_ms=self._workload.wall_time_reached(attempt),
             session=self.number,
             region=self._workload.served_by(attempt.node, stored_key),
         )
         self._workload.history.reads.append(read)
         self._remember(stored_key, result.context, "read", read)
 
-    def _remember(self, stored_key: bytes, context: Context, source: Source, answered: Answered) -> None:
+    def _remember(self, stored_key: bytes, context: Context, source: Source, answered: ContextOrigin) -> None:
         contexts = self._contexts.setdefault(stored_key, [])
         contexts.append((context, source, answered))
         del contexts[:-CONTEXTS_REMEMBERED]

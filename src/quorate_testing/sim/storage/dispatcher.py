@@ -39,7 +39,7 @@ LARGE_SHARE = 0.03
 """Share of puts with a large value, in seeds that have large values."""
 SKEW = (8, 4, 2, 1)
 """The weights of the first keys of each bucket, if the load is skewed."""
-PATIENCE_MS = 150
+REPLY_MARGIN_MS = 150
 """A client waits this much longer than its timeout before it reports that the node did not reply."""
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -162,7 +162,7 @@ class Dispatcher:
         """Return `quorum` (an r or w), or 0 for the bucket's own setting if that changes during the run."""
         return 0 if bucket in self.changing else quorum
 
-    def wall_before(self, attempt: Attempt) -> int:
+    def wall_time_reached(self, attempt: Attempt) -> int:
         """Return a wall time that every clock had reached during `attempt`, or 0 if a clock jumped."""
         return attempt.wall_ms if attempt.clock_moves == self.cluster.clock_moves else 0
 
@@ -235,7 +235,7 @@ class Dispatcher:
             client.on_answer(None, request, entry, Failure("unavailable", "connection refused"), loop.now_us)
             return
         if entry is not None and isinstance(request, PutRequest):
-            request = self._sized(request, entry)
+            request = self._with_large_value(request, entry)
         self._attempts += 1
         attempt = Attempt(self._attempts, node, process, request, entry)
         attempt.invoked_us = loop.now_us
@@ -257,7 +257,7 @@ class Dispatcher:
             assert store is not None, "the callbacks of a dead process do not run"
 
             def reply(result: Result) -> None:
-                self._answered(client, node, attempt, result)
+                self._on_reply(client, node, attempt, result)
 
             if isinstance(request, GetRequest):
                 store.get(request, reply)
@@ -272,10 +272,10 @@ class Dispatcher:
                 store.put(request, reply)
 
         process.at_true_time(loop.now_us + 50 + (0 if self.bursts else client.rng.below(200)), deliver)
-        patience_ms = request.timeout_ms + PATIENCE_MS
-        attempt.patience = loop.after_ms(patience_ms, lambda: self._given_up(client, node, attempt))
+        patience_ms = request.timeout_ms + REPLY_MARGIN_MS
+        attempt.patience = loop.after_ms(patience_ms, lambda: self._on_timeout(client, node, attempt))
 
-    def _sized(self, request: PutRequest, entry: WriteEntry) -> PutRequest:
+    def _with_large_value(self, request: PutRequest, entry: WriteEntry) -> PutRequest:
         """Return the put, with a large value in some seeds. All attempts of a write have the same value."""
         first = not (entry.attempts_open or entry.attempts_unknown or entry.acks) and entry.value == request.value
         if self._sizes is not None and first and not entry.delete and self._sizes.chance(LARGE_SHARE):
@@ -330,7 +330,7 @@ class Dispatcher:
                     Violation(Check.WRITE_QUORUM, f"{message} w=each, and {copies} of {replicas} in {region} have it")
                 )
 
-    def _answered(self, client: Caller, node: int, attempt: Attempt, result: Result) -> None:
+    def _on_reply(self, client: Caller, node: int, attempt: Attempt, result: Result) -> None:
         if attempt.done:
             if self._pending.get(node, {}).get(attempt.number) is None and attempt.patience is None:
                 self.violations.append(Violation("reply", f"n{node} answered twice: {attempt.request}"))
@@ -352,7 +352,7 @@ class Dispatcher:
                 self.violations += self._availability.judge(node, w, attempt.sound, result)
         self._finish(client, node, attempt, result)
 
-    def _given_up(self, client: Caller, node: int, attempt: Attempt) -> None:
+    def _on_timeout(self, client: Caller, node: int, attempt: Attempt) -> None:
         if attempt.process.paused_until_us < attempt.invoked_us:
             message = f"n{node} did not answer within {attempt.request.timeout_ms} ms: {attempt.request}"
             self.violations.append(Violation("reply", message))

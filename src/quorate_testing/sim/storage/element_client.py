@@ -38,7 +38,7 @@ KEYS: Final = (*COUNTERS, *COLLECTIONS)
 NAMES: Final = [(BUCKET_ELEMENTS, key) for key in KEYS]
 MEMBERS: Final = 40
 """Number of possible members of each collection."""
-COUNTED_MAX: Final = 999
+INCREMENTS_MAX: Final = 999
 """Maximum number of times that each client increments a counter."""
 CLEAR_SHARE: Final = 0.03
 """Share of a collection's changes that clear it, either like DEL or by removing its members."""
@@ -105,9 +105,9 @@ class ElementClient:
         self._entry: ElementWriteEntry | None = None
 
     def think(self) -> None:
-        self._workload.cluster.loop.after_ms(1 + self.rng.exponential(THINK_MEAN_MS), self._act)
+        self._workload.cluster.loop.after_ms(1 + self.rng.exponential(THINK_MEAN_MS), self._send_request)
 
-    def _act(self) -> None:
+    def _send_request(self) -> None:
         workload, rng = self._workload, self.rng
         self.resting = workload.resting
         if not workload.issuing or self.resting:
@@ -120,7 +120,7 @@ class ElementClient:
             return
         if key in COLLECTIONS:
             change = self._change_of(COLLECTIONS[key])
-        elif self._counted[key] < COUNTED_MAX:
+        elif self._counted[key] < INCREMENTS_MAX:
             self._counted[key] += 1
             change = Change(ADD, COUNTERS[key], 1_000**self._place)
         else:
@@ -247,7 +247,7 @@ def _check_read(read: ElementReadEntry, writes: list[ElementWriteEntry], strict:
             found.append(f"has {counted} increments of client {client}, and there were {least} to {most}")
     for name, there in read.members.items():
         mine = [write for write in begun if write.concerns(name) and write is not read.own]
-        must = _must_be_there(mine, [write for write in settled if write.concerns(name)], strict)
+        must = _must_be_present(mine, [write for write in settled if write.concerns(name)], strict)
         if must is not None and must != there:
             found.append(f"{'lacks' if must else 'has'} {name!r}")
     assigned = [write for write in settled if write.change.action == ASSIGN]
@@ -264,7 +264,7 @@ def _check_read(read: ElementReadEntry, writes: list[ElementWriteEntry], strict:
     return [Violation("cells", f"{read.storage_key!r} {what}, {when}") for what in found]
 
 
-def _must_be_there(writes: list[ElementWriteEntry], settled: list[ElementWriteEntry], strict: bool) -> bool | None:
+def _must_be_present(writes: list[ElementWriteEntry], settled: list[ElementWriteEntry], strict: bool) -> bool | None:
     """Return True if a member must be present after these writes, False if it must not, and None if both are
     allowed."""
     adds = [write for write in writes if write.change.action == ASSIGN]

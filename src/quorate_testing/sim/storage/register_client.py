@@ -125,9 +125,9 @@ class RegisterClient:
         self._place = 0
 
     def think(self) -> None:
-        self._workload.after_ms(1 + self.rng.exponential(THINK_MEAN_MS), self._act)
+        self._workload.after_ms(1 + self.rng.exponential(THINK_MEAN_MS), self._send_request)
 
-    def _act(self) -> None:
+    def _send_request(self) -> None:
         workload, rng = self._workload, self.rng
         self.resting = workload.resting
         if not workload.issuing or self.resting:
@@ -139,12 +139,12 @@ class RegisterClient:
         self._key = b"%d-%d" % (turn, rng.below(KEYS_TOGETHER))
         self._attempts, self._in_doubt = 1, False
         self._written += 1
-        request, operation = self._made(self._key, now_us)
+        request, operation = self._random_request(self._key, now_us)
         storage_key = workload.locate(BUCKET_REGISTERS, self._key)
         self._place = workload.registers.begin(storage_key, self._key, operation)
         workload.send(self, workload.any_node(self.number, self.rng), request, None)
 
-    def _made(self, key: bytes, now_us: int) -> tuple[GetRequest | PutRequest, Operation]:
+    def _random_request(self, key: bytes, now_us: int) -> tuple[GetRequest | PutRequest, Operation]:
         """Return a random request, and the register operation that represents it."""
         rng = self.rng
         timeout_ms = 200 + rng.below(800)
@@ -192,26 +192,26 @@ class RegisterClient:
         now_us = workload.now_us
         if isinstance(result, GetResult):
             workload.count("register read")
-            value = self._told(result)
+            value = self._previous_value(result)
             history[self._place] = replace(operation, value=value, completed_us=now_us, outcome=OK)
         elif isinstance(request, GetRequest):
             workload.count("register not read")
         elif isinstance(result, PutResult):
             workload.count("register written" if result.done else "register condition not met")
-            history[self._place] = self._answered(operation, result, now_us)
+            history[self._place] = self._with_result(operation, result, now_us)
             if not result.done:
                 assert result.before is not None and isinstance(request, PutRequest), "a refusal tells what there was"
-                value = self._told(result.before)
+                value = self._previous_value(result.before)
                 history.append(replace(history[self._place], kind=READ, value=value, outcome=OK))
                 if _is_met(request.condition, operation.expected, value):
-                    history.append(_miss(history[self._place]))
+                    history.append(_as_failed_condition(history[self._place]))
         else:
             assert isinstance(request, PutRequest)
-            self._not_done(request, result, history)
+            self._on_failure(request, result, history)
             return
         self.think()
 
-    def _answered(self, operation: Operation, result: PutResult, now_us: int) -> Operation:
+    def _with_result(self, operation: Operation, result: PutResult, now_us: int) -> Operation:
         """Return the operation, updated with its reply."""
         if not result.done:
             return replace(operation, completed_us=now_us, outcome=FAILED)
@@ -228,13 +228,13 @@ class RegisterClient:
             self._seen[self._key] = (result.context, value)
         return replace(operation, kind=CAS, value=value, expected=expected, completed_us=now_us, outcome=OK)
 
-    def _told(self, result: GetResult) -> Value:
+    def _previous_value(self, result: GetResult) -> Value:
         """Return the previous value that the reply reports."""
         value = shown(result)
         self._seen[self._key] = (result.context, value)
         return value
 
-    def _not_done(self, request: PutRequest, result: Result | None, history: list[Operation]) -> None:
+    def _on_failure(self, request: PutRequest, result: Result | None, history: list[Operation]) -> None:
         """Handle an attempt that failed, or whose outcome is unknown."""
         workload = self._workload
         unknown = result is None or (isinstance(result, Failure) and result.kind == "unknown")
@@ -262,7 +262,7 @@ def _is_met(condition: int, expected: Value, found: Value) -> bool:
     return (found is None) == (condition == IF_ABSENT)
 
 
-def _miss(operation: Operation) -> Operation:
+def _as_failed_condition(operation: Operation) -> Operation:
     """Return the operation for a refused write whose reply shows a value that meets its condition. An earlier attempt
     then found another value, and the node must repeat that attempt's refusal."""
     if operation.expected is SOMETHING:

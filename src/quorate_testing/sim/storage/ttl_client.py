@@ -18,7 +18,7 @@ TTL_MAX_MS: Final = 20_000
 THINK_MEAN_MS: Final = 120.0
 
 
-class Keeper:
+class TtlClient:
     """Changes the TTLs of hot keys, one request at a time."""
 
     def __init__(self, number: int, workload: Dispatcher, rng: SeededRng) -> None:
@@ -28,9 +28,9 @@ class Keeper:
         self.resting = False
 
     def think(self) -> None:
-        self._workload.cluster.loop.after_ms(20 + self.rng.exponential(THINK_MEAN_MS), self._act)
+        self._workload.cluster.loop.after_ms(20 + self.rng.exponential(THINK_MEAN_MS), self._send_request)
 
-    def _act(self) -> None:
+    def _send_request(self) -> None:
         workload, rng = self._workload, self.rng
         self.resting = workload.resting
         if not workload.issuing or self.resting:

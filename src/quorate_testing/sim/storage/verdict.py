@@ -19,10 +19,10 @@ from quorate_testing.sim.checks.changing_quorums import check_changing_buckets
 from quorate_testing.sim.checks.hash_trees import check_trees
 from quorate_testing.sim.checks.not_found import check_not_found
 from quorate_testing.sim.checks.sessions import check_sessions
-from quorate_testing.sim.checks.write_order import check_succession
+from quorate_testing.sim.checks.write_order import check_write_order
 from quorate_testing.sim.cluster.cluster import Cluster, Machine
 from quorate_testing.sim.cluster.swarm import Choices
-from quorate_testing.sim.faults.membership import Changes
+from quorate_testing.sim.faults.membership import MembershipChanges
 from quorate_testing.sim.observers.observer import Observer, readable_record
 from quorate_testing.sim.observers.tombstones import dead_since_ms
 from quorate_testing.sim.registers.from_history import measure_registers
@@ -40,7 +40,7 @@ class Judge:
         self,
         cluster: Cluster,
         workload: Workload,
-        changes: Changes,
+        changes: MembershipChanges,
         observer: Observer,
         choices: Choices,
         changing: bool,
@@ -55,7 +55,7 @@ class Judge:
         self.violations: list[Violation] = []
         self.counts: dict[str, int] = {}
         """Number of cases that each check inspected."""
-        self._one_kept_until_us: dict[bytes, int] = {}
+        self._last_write_wins_until_us: dict[bytes, int] = {}
         """For each bucket, the last time at which any member used last-write-wins for it."""
 
     # While replicas converge.
@@ -130,7 +130,7 @@ class Judge:
         """Check the whole history against the current contents of the disks."""
         writes = checkers.by_key(self._workload.history.writes)
         rings = self._cluster.rings
-        self._one_kept_until_us = {bucket: rings.one_kept_until_us(bucket) for bucket, _ in self.names()}
+        self._last_write_wins_until_us = {bucket: rings.last_write_wins_until_us(bucket) for bucket, _ in self.names()}
         finals = {
             self._cluster.locate(bucket, key): self._judge_key(bucket, key, writes) for bucket, key in self.names()
         }
@@ -167,41 +167,41 @@ class Judge:
         self.violations += checkers.check_replicas_equal(stored_key, replicas, bodies)
         final = readable_record(stored_key, cluster.stored(replicas[0], stored_key)) or checkers.NOTHING
         mine = writes.get(stored_key, [])
-        whole = cluster.graves.with_collected(stored_key, final)
+        whole = cluster.tombstones.with_collected(stored_key, final)
         self.violations += check_lifetimes(self._workload.history, stored_key, whole)
         w_min = self._workload.fixed(bucket, cluster.defaults.w if self._changes.removals else 1)
-        until_us = self._one_kept_until_us[bucket]
+        until_us = self._last_write_wins_until_us[bucket]
         self.violations += checkers.check_no_loss(mine, whole, observer, until_us >= 0, w_min, until_us)
-        self.violations += checkers.check_nothing_back(mine, final, observer)
-        self.violations += checkers.check_nothing_written_again(mine, observer)
-        self.violations += checkers.check_no_attempt_left(mine, final)
+        self.violations += checkers.check_no_resurrection(mine, final, observer)
+        self.violations += checkers.check_no_value_rewritten(mine, observer)
+        self.violations += checkers.check_no_retry_in_final_record(mine, final)
         return final
 
     def _judge_history(self, writes: dict[bytes, list[WriteEntry]], finals: dict[bytes, Record]) -> None:
-        history, observer, graves = self._workload.history, self._observer, self._cluster.graves
+        history, observer, tombstones = self._workload.history, self._observer, self._cluster.tombstones
         n, r = self._cluster.defaults.n, self._cluster.defaults.r
         quorum_min = r if self._changing else 1
         for part in history.by_region():
             self._judge_quorums(part, finals, quorum_min)
-        self.violations += checkers.check_answers(history, writes, observer)
-        self.violations += checkers.check_no_attempt_back(history)
+        self.violations += checkers.check_replies(history, writes, observer)
+        self.violations += checkers.check_no_retry_in_replies(history)
         self.violations += checkers.check_listings(history, writes, observer, n)
         self.violations += checkers.check_failed_never_appears(history, observer, finals)
-        findings = check_sessions(history, observer, n, graves, quorum_min, finals)
+        findings = check_sessions(history, observer, n, tombstones, quorum_min, finals)
         self.violations += findings.violations
         self._judge_registers(finals)
         self.counts.update({f"session pairs: {guarantee}": pairs for guarantee, pairs in findings.pairs.items()})
 
     def _judge_quorums(self, history: History, finals: dict[bytes, Record], quorum_min: int) -> None:
         """Check the guarantees that need overlapping quorums, on the history of one region."""
-        observer, graves = self._observer, self._cluster.graves
+        observer, tombstones = self._observer, self._cluster.tombstones
         n, w = self._cluster.defaults.n, self._cluster.defaults.w
-        self.violations += checkers.check_quorum_reads(history, observer, n, graves, quorum_min)
-        self.violations += check_changing_buckets(history, observer, graves)
+        self.violations += checkers.check_quorum_reads(history, observer, n, tombstones, quorum_min)
+        self.violations += check_changing_buckets(history, observer, tombstones)
         if not self._changing:
-            self.violations += check_not_found(history, observer.acked_dots, n, w, graves.excuses)
+            self.violations += check_not_found(history, observer.acked_dots, n, w, tombstones.excuses)
         lasting, writes = self._choices.last_write_wins, checkers.by_key(history.writes)
-        overtaken, asked = check_succession(
+        overtaken, asked = check_write_order(
             history, writes, observer, finals, n, lambda key: bucket_of_storage_key(key) in lasting, quorum_min
         )
         self.violations += overtaken
@@ -216,7 +216,7 @@ class Judge:
             buckets.clear()  # Each region has a register of its own.
         keys = [key for key in finals if bucket_of_storage_key(key) in buckets]
         quorum = cluster.defaults.n // 2 + 1
-        measured = measure_registers(history, keys, self._observer, quorum, cluster.graves)
+        measured = measure_registers(history, keys, self._observer, quorum, cluster.tombstones)
         self.counts.update({f"registers: {verdict}": keys for verdict, keys in measured.counts.items()})
         findings = check_metadata(self._changes.log, cluster.loop.now_us)
         self.violations += findings.violations

@@ -10,19 +10,19 @@ from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.base.trace import Trace
 from quorate_testing.sim.checks.availability import Availability
 from quorate_testing.sim.cluster.cluster import Cluster
-from quorate_testing.sim.faults.context import Stakes
+from quorate_testing.sim.faults.context import WorkloadData
 from quorate_testing.sim.storage.client import Client
 from quorate_testing.sim.storage.dispatcher import Dispatcher, Keyspace
 from quorate_testing.sim.storage.element_client import NAMES as ELEMENT_NAMES
 from quorate_testing.sim.storage.element_client import ElementClient, ElementHistory
 from quorate_testing.sim.storage.register_client import TURNS_MS, RegisterClient, RegisterHistory
-from quorate_testing.sim.storage.ttl_client import Keeper
+from quorate_testing.sim.storage.ttl_client import TtlClient
 
 PACES: Final = (0.3, 0.8, 1.5, 2.0)
 """Factors for the clients' pauses. Fast clients make requests meet within one turn or one sync. Slow ones make a run
 cheap, with mostly faults."""
 
-AnyClient = Client | Keeper | ElementClient | RegisterClient
+AnyClient = Client | TtlClient | ElementClient | RegisterClient
 
 
 class Workload(Dispatcher):
@@ -52,7 +52,7 @@ class Workload(Dispatcher):
             Client(number, self, streams.stream("client", number), pace) for number in range(1, clients + 1)
         ]
         self._clients += [
-            Keeper(number, self, streams.stream("keeper", number)) for number in range(clients + 1, first)
+            TtlClient(number, self, streams.stream("keeper", number)) for number in range(clients + 1, first)
         ]
         self._clients += [
             ElementClient(first + place, place, self, self.elements, streams.stream("cells", place))
@@ -63,9 +63,9 @@ class Workload(Dispatcher):
             for place in range(register_clients)
         ]
 
-    def stakes(self) -> Stakes:
+    def stakes(self) -> WorkloadData:
         keys = [*self.keys, *self.cold_keys]
-        return Stakes(
+        return WorkloadData(
             self.history, self.promised, self.registers.names, lambda rng: (rng.choice(self.buckets), rng.choice(keys))
         )
 

@@ -129,10 +129,10 @@ class TablePorts:
             )
             process.call_soon(lambda: steps.run(run(server), end))
 
-        self._tell(request, KIND_INVOKE, f"c{request} → n{number}  {what}")
+        self._trace_event(request, KIND_INVOKE, f"c{request} → n{number}  {what}")
         result = await steps.Wait(start)
         is_lost = self.loses_replies and rng.chance(LOST_SHARE)
-        self._tell(request, KIND_RESULT, f"n{number} → c{request}  {'(lost) ' * is_lost}{result!r}")
+        self._trace_event(request, KIND_RESULT, f"n{number} → c{request}  {'(lost) ' * is_lost}{result!r}")
         return None if is_lost else result
 
     def _any_node(self, rng: SeededRng) -> int:
@@ -150,5 +150,5 @@ class TablePorts:
             if node == number:
                 end(None)
 
-    def _tell(self, request: int, kind: int, line: str) -> None:
+    def _trace_event(self, request: int, kind: int, line: str) -> None:
         self._trace.event(self._cluster.loop.now_us, -request, kind, line.encode(), lambda: line)

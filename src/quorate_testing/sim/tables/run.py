@@ -21,7 +21,7 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.base.trace import Trace
 from quorate_testing.sim.cluster.cluster import Cluster
-from quorate_testing.sim.faults.context import Stakes
+from quorate_testing.sim.faults.context import WorkloadData
 from quorate_testing.sim.mixed.operator import Reply, Stuck
 from quorate_testing.sim.tables import ledger, profiles
 from quorate_testing.sim.tables.ports import TablePorts
@@ -61,7 +61,7 @@ class TableLoad(Bursts):
     def names(self) -> list[tuple[bytes, bytes]]:
         return [(ledger.BUCKET, DESCRIPTION_KEY), *[(profiles.BUCKET, key) for key in profiles.KEYS]]
 
-    def stakes(self) -> Stakes:
+    def stakes(self) -> WorkloadData:
         return super().stakes()._replace(register_names=_StoredNames(self._cluster))
 
     def turn(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
@@ -112,8 +112,8 @@ class TableSimulation(Phases[TableLoad]):
     def boot(self) -> None:
         for number in self.cluster.machines:
             self.cluster.start(number)
-        self.wait(self._is_steady, "the cluster does not come up")
-        self._insist(self.load.ledger.create, "a healthy cluster does not create the table")
+        self.wait(self._is_steady, "the cluster did not start")
+        self._retry_until_done(self.load.ledger.create, "a healthy cluster failed to create the table")
         for change in (feed_change(ledger.BUCKET, True), profiles.DECLARATIONS):
             self._declare(change)
 
@@ -131,15 +131,18 @@ class TableSimulation(Phases[TableLoad]):
     def _heal(self) -> None:
         cluster = self.cluster
         self.wait(lambda: not self.load.under_way, "a request is never answered")
-        self.wait(lambda: self._changes.settled() and self._is_steady(), "the cluster does not come to rest")
-        self.wait(lambda: not cluster.copies.hints_left() and not cluster.bootstrap(), "hints or empty stores stay")
+        self.wait(lambda: self._changes.settled() and self._is_steady(), "the cluster did not settle")
+        self.wait(
+            lambda: not cluster.copies.hints_left() and not cluster.bootstrap(),
+            "hints were not delivered, or stores did not bootstrap",
+        )
 
     def _judge(self) -> None:
-        self._insist(self.load.ledger.audit, "the table cannot be read")
-        self._insist(self.load.profiles.audit, "the profiles cannot be read")
+        self._retry_until_done(self.load.ledger.audit, "the table cannot be read")
+        self._retry_until_done(self.load.profiles.audit, "the profiles cannot be read")
         self._check_leftovers()
 
-    def _insist(self, attempt: Callable[[SeededRng], Operation[bool]], problem: str) -> None:
+    def _retry_until_done(self, attempt: Callable[[SeededRng], Operation[bool]], problem: str) -> None:
         """Repeat an operation until it returns true."""
         limit_us, results = self.loop.now_us + 1000 * LIMIT_MS, list[bool]()
         while True not in results:

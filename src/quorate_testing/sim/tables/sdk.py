@@ -16,7 +16,7 @@ Document = dict[str, Any]
 
 ATTEMPTS: Final = 4
 TEMPORARY: Final = ("InternalServerError", "ServiceUnavailable", "ThrottlingException")
-_OF_STREAMS: Final = ("DescribeStream", "GetShardIterator", "GetRecords")
+_STREAM_OPERATIONS: Final = ("DescribeStream", "GetShardIterator", "GetRecords")
 
 
 class FeedPage(NamedTuple):
@@ -44,7 +44,7 @@ class Sdk:
 
     async def call(self, rng: SeededRng, operation: str, request: Document, expected: str = "") -> Answer:
         """Any lasting error other than `expected` is a violation. A failed answer has the error's type as its value."""
-        target = f"DynamoDB{'Streams' * (operation in _OF_STREAMS)}_20120810.{operation}"
+        target = f"DynamoDB{'Streams' * (operation in _STREAM_OPERATIONS)}_20120810.{operation}"
         headers = {"X-Amz-Target": target, "amz-sdk-invocation-id": str(next(self._table.numbers))}
         answer = Answer(FAILED)
         for attempt in range(1, ATTEMPTS + 1):

@@ -19,7 +19,7 @@ from quorate.values.intent_types import KeyName
 from quorate.values.pages.page_set import PageSet
 from quorate.values.transactions import intents
 from quorate_testing.sim.cluster.cluster import Cluster, Machine
-from quorate_testing.sim.faults.context import Occurrence, Scene
+from quorate_testing.sim.faults.context import FaultContext, FaultInstance
 
 COPY_SPREADS_MS: Final = (5.0, 50.0, 400.0)
 """How far apart the nodes may make their copies."""
@@ -45,7 +45,7 @@ class Backup(NamedTuple):
 class BackupRun:
     """One attempt. `backup` stays None if the command would have reported that writes may be missing."""
 
-    def __init__(self, scene: Scene, act: Occurrence) -> None:
+    def __init__(self, scene: FaultContext, act: FaultInstance) -> None:
         self._scene = scene
         self._act = act
         self._cluster = cluster = scene.cluster

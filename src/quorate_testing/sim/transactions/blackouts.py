@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from quorate_testing.sim.base.fault_kinds import BLACKOUT
-from quorate_testing.sim.faults.context import Occurrence
+from quorate_testing.sim.faults.context import FaultInstance
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.transactions.dialogue import Table
 from quorate_testing.sim.transactions.intents import members_with_needed_commit_records
@@ -37,7 +37,7 @@ class Blackouts:
         self._cluster = faults.scene.cluster
         self._table = table
         self._named = 0
-        self._next: Occurrence | None = None
+        self._next: FaultInstance | None = None
         """None until the cluster has recovered from the last blackout."""
         self._next_us = 0
         self._is_aiming = False
@@ -45,7 +45,7 @@ class Blackouts:
     def on_transaction(self) -> None:
         """A request on several keys is about to reach a node."""
         loop, fault = self._cluster.loop, self._next
-        if self._is_aiming or loop.now_us < self._next_us or not self._can_strike():
+        if self._is_aiming or loop.now_us < self._next_us or not self._can_cut_power():
             return
         if fault is None:
             self._named += 1
@@ -54,28 +54,28 @@ class Blackouts:
             return
         self._is_aiming = True
         if fault.rng.chance(0.25):
-            loop.after_ms(fault.rng.exponential(fault.rng.choice(DELAYS_MS)), partial(self._strike, fault))
+            loop.after_ms(fault.rng.exponential(fault.rng.choice(DELAYS_MS)), partial(self._inject, fault))
         else:
             self._await_commit(fault, LOOKS_MAX)
 
-    def _await_commit(self, fault: Occurrence, looks: int) -> None:
+    def _await_commit(self, fault: FaultInstance, looks: int) -> None:
         """Wait for a commit, because random times rarely fall between a commit and the resolution of its intents."""
         if members_with_needed_commit_records(self._cluster):
-            self._cluster.loop.after_ms(fault.rng.choice((0.0, 2.0)) * fault.rng.random(), partial(self._strike, fault))
+            self._cluster.loop.after_ms(fault.rng.choice((0.0, 2.0)) * fault.rng.random(), partial(self._inject, fault))
         elif looks:
             self._cluster.loop.after_ms(LOOK_INTERVAL_MS, partial(self._await_commit, fault, looks - 1))
         else:
             self._is_aiming = False
 
-    def _can_strike(self) -> bool:
+    def _can_cut_power(self) -> bool:
         """False while a store is bootstrapping: a blackout on top of a lost disk needs an operator."""
         if not self._scene.running or self._faults.skipping or self._cluster.bootstrap():
             return False
         return all(self._cluster.remembers(number) for number in self._cluster.present())
 
-    def _strike(self, fault: Occurrence) -> None:
+    def _inject(self, fault: FaultInstance) -> None:
         self._is_aiming, self._next = False, None
-        if not self._can_strike():
+        if not self._can_cut_power():
             return
         rng, present = fault.rng, self._cluster.present()
         if (marked := members_with_needed_commit_records(self._cluster)) and rng.chance(0.6):  # The worst case.
@@ -88,13 +88,13 @@ class Blackouts:
         for number, loss in losses.items():
             self._scene.later(spread_ms * rng.random(), partial(self._cut, number, loss, number == absent, fault))
 
-    def _cut(self, number: int, loss: str, stays_off: bool, fault: Occurrence) -> None:
+    def _cut(self, number: int, loss: str, stays_off: bool, fault: FaultInstance) -> None:
         scene, cluster = self._scene, self._cluster
         if not cluster.machines[number].up:
             return
         if loss == "none":
             cluster.machines[number].disk.write_back()
-        if not scene.power_promised:
+        if not scene.survives_power_loss:
             self._table.blackout_us = cluster.loop.now_us
         scene.note(fault, "power lost", f"n{number}, {cluster.lose_power(number, loss == 'all')} batches")
         scene.later(

@@ -10,7 +10,7 @@ from quorate_testing.sim.base.history import History
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.base.trace import Trace
 from quorate_testing.sim.cluster.cluster import Cluster
-from quorate_testing.sim.faults.context import Stakes
+from quorate_testing.sim.faults.context import WorkloadData
 from quorate_testing.sim.transactions.dialogue import Table
 
 CLIENTS_MIN, CLIENTS_MAX = 3, 8
@@ -63,8 +63,8 @@ class Bursts(ABC):
     def touch(self, key: str, rng: SeededRng) -> None:
         """Write a key without changing its value. That aborts a transaction which holds it for too long."""
 
-    def stakes(self) -> Stakes:
-        return Stakes(History(), dict, self.names(), lambda rng: rng.choice(self.names()))
+    def stakes(self) -> WorkloadData:
+        return WorkloadData(History(), dict, self.names(), lambda rng: rng.choice(self.names()))
 
     def start(self) -> None:
         self._issuing = True

@@ -12,7 +12,7 @@ from typing import Final
 
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.base.random_streams import SeededRng
-from quorate_testing.sim.faults.context import Occurrence
+from quorate_testing.sim.faults.context import FaultInstance
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.transactions.bursts import Bursts
 from quorate_testing.sim.transactions.features import CONTENTION
@@ -21,22 +21,22 @@ from quorate_testing.sim.transactions.intents import AFTER_COMMIT, BEFORE_COMMIT
 CALLBACKS_MAX: Final = 30
 LOOK_INTERVAL_MS_MAX: Final = 20.0
 ABSENCES_MS: Final = (50.0, 600.0, 600.0, 1_500.0, 4_000.0)
-BLOWS: Final = ("kill", "kill", "power", "pause", "pause", "isolate", "one way")
+FAULT_KINDS: Final = ("kill", "kill", "power", "pause", "pause", "isolate", "one way")
 """The possible faults. Each occurs only if the options allow its kind."""
 
 
-class Deaths:
+class CoordinatorFaults:
     def __init__(self, faults: Faults, load: Bursts, rng: SeededRng, options: SimOptions) -> None:
         self._faults = faults
         self._scene = faults.scene
         self._load = load
         self._rng = rng
-        self._blows = [blow for blow in BLOWS if blow in options.faults]
+        self._blows = [blow for blow in FAULT_KINDS if blow in options.faults]
         self._mean_interval_ms = 250.0 if CONTENTION in options.features else rng.choice((700.0, 1_500.0, 3_000.0))
         self._next_us = 0
         self._named = 0
         self.counts: dict[str, int] = {}
-        self.on_struck_after_commit: Callable[[Occurrence], None] = lambda fault: None
+        self.on_struck_after_commit: Callable[[FaultInstance], None] = lambda fault: None
 
     def on_transaction(self, number: int) -> None:
         """A request is about to reach node `number`."""
@@ -50,9 +50,9 @@ class Deaths:
             return
         blow, step = fault.rng.choice(self._blows), fault.rng.choice((BEFORE_COMMIT, BEFORE_COMMIT, AFTER_COMMIT))
         if blow in ("kill", "power") and not process.fuse and fault.rng.chance(0.25):
-            process.light_fuse(2 + fault.rng.below(CALLBACKS_MAX), lambda: self._strike(number, blow, fault))
+            process.call_before_callback(2 + fault.rng.below(CALLBACKS_MAX), lambda: self._inject(number, blow, fault))
         else:
-            self._await_step(number, step, lambda: self._strike(number, blow, fault), fault.rng.uniform(0.05, 0.2))
+            self._await_step(number, step, lambda: self._inject(number, blow, fault), fault.rng.uniform(0.05, 0.2))
 
     def _await_step(self, number: int, step: str, strike: Callable[[], None], interval_ms: float) -> None:
         """Poll at growing intervals until the transaction reaches `step`. A transaction without intents gets no
@@ -65,7 +65,7 @@ class Deaths:
         elif interval_ms < LOOK_INTERVAL_MS_MAX:
             cluster.loop.after_ms(interval_ms, lambda: self._await_step(number, step, strike, 1.1 * interval_ms))
 
-    def _strike(self, number: int, blow: str, fault: Occurrence) -> None:
+    def _inject(self, number: int, blow: str, fault: FaultInstance) -> None:
         scene, cluster = self._scene, self._scene.cluster
         process = cluster.machines[number].process
         if not scene.running or self._faults.skipping or process is None or not process.alive:

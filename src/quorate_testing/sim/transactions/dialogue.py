@@ -44,7 +44,7 @@ class Answer(NamedTuple):
         return self.outcome == OK
 
 
-class Game(Protocol):
+class Scenario(Protocol):
     """A scenario: a set of keys, the clients' operations on them, and their invariant."""
 
     keys: list[str]

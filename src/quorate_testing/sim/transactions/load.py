@@ -15,7 +15,7 @@ from quorate_testing.sim.transactions.bursts import Bursts
 from quorate_testing.sim.transactions.dialogue import LOST, YEAR_S, Dialogue, Table, Words, in_buckets
 from quorate_testing.sim.transactions.features import CONTENTION
 from quorate_testing.sim.transactions.pipelines import Pipelines
-from quorate_testing.sim.transactions.scenarios import choose_games
+from quorate_testing.sim.transactions.scenarios import choose_scenarios
 
 T = TypeVar("T")
 
@@ -26,9 +26,9 @@ class Load(Bursts):
     ) -> None:
         rng, table = streams.stream("transactions"), Table(lambda: cluster.loop.now_us)
         table.keeps_order = cluster.level >= LEVEL_0_12
-        self._turns = choose_games(table, rng, features)
-        self.games = list(dict.fromkeys(self._turns))
-        self._ports = RedisPorts(cluster, as_redis=any(isinstance(game, Pipelines) for game in self.games))
+        self._turns = choose_scenarios(table, rng, features)
+        self.scenarios = list(dict.fromkeys(self._turns))
+        self._ports = RedisPorts(cluster, as_redis=any(isinstance(scenario, Pipelines) for scenario in self.scenarios))
         super().__init__(cluster, streams, trace, clients, table, rng, CONTENTION in features)
         self._dialogues = 0
         self._names: dict[tuple[bytes, bytes], None] = {}
@@ -36,8 +36,8 @@ class Load(Bursts):
 
     def names(self) -> list[tuple[bytes, bytes]]:
         """(bucket, key) of all keys so far. The list grows."""
-        for game in self.games:
-            for key in game.keys:
+        for scenario in self.scenarios:
+            for key in scenario.keys:
                 self._names.setdefault(split_name(key.encode()))
         self._listed[:] = self._names
         return self._listed
@@ -69,7 +69,7 @@ class Load(Bursts):
             if isinstance(step, int | float):
                 loop.after_ms(step, lambda: advance(None))
                 return
-            self._tell(client, KIND_INVOKE, f"c{client} → n{number}  {_told(step)}")
+            self._tell(client, KIND_INVOKE, f"c{client} → n{number}  {_describe(step)}")
             if _has_several_keys(step) and connection.open:
                 self.on_transaction(number)
             connection.send(in_buckets(step, suffix), answered)
@@ -85,5 +85,5 @@ def _has_several_keys(pipeline: Sequence[Words]) -> bool:
     return len(pipeline) > 1 or (pipeline[0][0] != "WATCH" and sum(":" in word for word in pipeline[0]) > 1)
 
 
-def _told(pipeline: Sequence[Words]) -> str:
+def _describe(pipeline: Sequence[Words]) -> str:
     return " ; ".join(" ".join("…" if "\n" in word else word for word in words) for words in pipeline)

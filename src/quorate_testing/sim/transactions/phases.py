@@ -16,15 +16,15 @@ from quorate_testing.sim.base.trace import Trace
 from quorate_testing.sim.checks.hash_trees import check_all_trees
 from quorate_testing.sim.cluster.cluster import Cluster, add_counts
 from quorate_testing.sim.cluster.swarm import choose
-from quorate_testing.sim.faults.bucket_settings import Tuning
-from quorate_testing.sim.faults.membership import Changes
+from quorate_testing.sim.faults.bucket_settings import BucketChanges
+from quorate_testing.sim.faults.membership import MembershipChanges
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.machine.pages import paging
 from quorate_testing.sim.machine.slow_reads import has_slow_reads
 from quorate_testing.sim.mixed.operator import Operator, Stuck
 from quorate_testing.sim.observers.observer import Observer
 from quorate_testing.sim.transactions.bursts import Bursts
-from quorate_testing.sim.transactions.coordinator_faults import Deaths
+from quorate_testing.sim.transactions.coordinator_faults import CoordinatorFaults
 from quorate_testing.sim.transactions.intents import leftovers
 
 L = TypeVar("L", bound=Bursts)
@@ -65,10 +65,10 @@ class Phases(ABC, Generic[L]):
         )
         self.load = load(cluster, streams, self.trace, options.clients)
         self._faults = Faults(cluster, self.load, streams, self.trace, options.faults, options.skipped)
-        self._changes = Changes(cluster, self._faults, streams)
-        self._tuning = Tuning(cluster, self._faults, streams, registers=True)
+        self._changes = MembershipChanges(cluster, self._faults, streams)
+        self._tuning = BucketChanges(cluster, self._faults, streams, registers=True)
         self._operator = Operator(cluster)
-        self._deaths = Deaths(self._faults, self.load, streams.stream("deaths"), options)
+        self._deaths = CoordinatorFaults(self._faults, self.load, streams.stream("deaths"), options)
         self.load.on_transaction = self._deaths.on_transaction
         self._violations: list[Violation] = []
 
@@ -128,7 +128,7 @@ class Phases(ABC, Generic[L]):
 
     def _await_orders(self) -> None:
         try:
-            self.wait(lambda: not self._operator.pending and self._is_steady(), "an order is never done")
+            self.wait(lambda: not self._operator.pending and self._is_steady(), "an operator's change did not finish")
         except Stuck as stuck:
             raise Stuck(f"{stuck}: {self._operator.last_failure}") from None
 

@@ -43,14 +43,14 @@ class TransactionSimulation(Phases[Load]):
     def boot(self) -> None:
         for number in self.cluster.machines:
             self.cluster.start(number)
-        self.wait(self._is_steady, "the cluster does not come up")
+        self.wait(self._is_steady, "the cluster did not start")
         if defaults := self.cluster.placement_of(""):
             self._operator.set_bucket("", **defaults)
             self._await_orders()
         self._create_buckets("")
-        for game in self.load.games:
-            if not self._converse(game.opening()):
-                raise Stuck(f"a healthy cluster does not write {game.keys}")
+        for scenario in self.load.scenarios:
+            if not self._converse(scenario.opening()):
+                raise Stuck(f"a healthy cluster failed to write {scenario.keys}")
         if self._choices.next_day:  # The first tombstones are collected while transactions use their keys.
             self.cluster.pass_days(2 * self.cluster.options.grace_ms)
 
@@ -106,7 +106,7 @@ class TransactionSimulation(Phases[Load]):
                 self._faults.scene.note(None, "conversion", f"{converted} gets conflicts={conflicts}")
                 self._operator.convert(converted, conflicts)
                 self._await_orders()
-        self.wait(lambda: self._changes.settled() and self._is_steady(), "the cluster does not come to rest")
+        self.wait(lambda: self._changes.settled() and self._is_steady(), "the cluster did not settle")
 
     def _judge(self) -> None:
         if self._rng.chance(0.5):  # No read helps the nodes to finish what the faults have left.
@@ -156,8 +156,8 @@ class TransactionSimulation(Phases[Load]):
             self._violations.append(Violation("force", f"of a transaction on {len(keys)} keys, only {left} are left"))
 
     def _audit(self, table: Table, suffix: str = "") -> None:
-        for game in self.load.games:
-            self._insist(partial(game.audit, table), f"{game.keys[:3]} cannot be read", suffix)
+        for scenario in self.load.scenarios:
+            self._retry_until_done(partial(scenario.audit, table), f"{scenario.keys[:3]} cannot be read", suffix)
 
     def _restore(self, backup: Backup) -> None:
         """Load the backup into new buckets, and check those."""
@@ -172,7 +172,7 @@ class TransactionSimulation(Phases[Load]):
         self._violations += table.violations
         self._faults.scene.note(None, "backup restored", f"the one from {backup.began_us / 1000:.1f} ms")
 
-    def _insist(self, dialogue: Callable[[], Dialogue[bool]], problem: str, suffix: str = "") -> None:
+    def _retry_until_done(self, dialogue: Callable[[], Dialogue[bool]], problem: str, suffix: str = "") -> None:
         """Repeat a dialogue until it succeeds. Replicas that have lost their disks may not vote yet."""
         limit_us = self.loop.now_us + 1000 * LIMIT_MS
         while not self._converse(dialogue(), suffix):
