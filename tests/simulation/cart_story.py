@@ -32,7 +32,7 @@ HINT_MS = 600_000
 
 
 class Story:
-    """A cluster without load or faults of its own, and the verbs of the story."""
+    """A cluster without its own load or faults, with one method for each step of the story."""
 
     def __init__(self) -> None:
         self.simulation = Simulation(2007, SimOptions(nodes=3, durability="fsync"))
@@ -44,7 +44,7 @@ class Story:
         self.until_well()
 
     def until_well(self) -> None:
-        """Until all nodes are up, connected, and know that their copies may be read."""
+        """Wait until all nodes are up, connected, and ready to serve reads."""
         settled = lambda: self.cluster.whole() and not self.cluster.bootstrap()  # noqa: E731
         if not self.simulation.wait_until(settled, 120_000):
             sys.exit("the cluster did not come up")
@@ -53,7 +53,7 @@ class Story:
         self.simulation.advance(seconds * 1000)
 
     def hours(self, hours: int) -> None:
-        """So much time passes, an hour at a step, with a few minutes of work between the steps."""
+        """Skip time one hour at a time, and let the nodes work for a few minutes after each hour."""
         for _ in range(hours):
             self.cluster.pass_days(HOUR_MS)
             self.seconds(120)
@@ -79,7 +79,7 @@ class Story:
         return socket
 
     def tell(self, what: str, expected: str) -> None:
-        """One line: what happened, what readers see, and what lies on each disk."""
+        """Print one line with the step, what readers see, and the contents of each disk."""
         up = [number for number, machine in self.cluster.machines.items() if machine.ready]
         [fields] = self.redis((up[-1], "HGETALL carts:alice"))
         seen = ", ".join([f"{count} {article}" for article, count in zip(fields[::2], fields[1::2], strict=True)])

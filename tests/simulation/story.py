@@ -17,7 +17,7 @@ class Story:
     """A simulation without clients or faults of its own, with methods to script them."""
 
     def __init__(self, seed: int = 1, batches: bool = False, **options: object) -> None:
-        """`batches`: even single requests go in batches."""
+        """With `batches`, even single requests are batched."""
         self.simulation = Simulation(seed, SimOptions(**options))  # type: ignore[arg-type]
         self.cluster = self.simulation.cluster
         self.cluster.options = msgspec.structs.replace(self.cluster.options, batch_requests_min=1 if batches else 2)
@@ -65,7 +65,7 @@ class Story:
         return answers[0]
 
     def copies(self, key: bytes, value: bytes) -> int:
-        """On how many disks the value is, as durably as the bucket says."""
+        """Return the number of disks that hold the value as durably as the bucket requires."""
         stored_key = self.cluster.locate(BUCKET, key)
         dots = [dot for dot, sibling in self.cluster.observer.dots[stored_key].items() if sibling.value == value]
         assert len(dots) == 1

@@ -1,8 +1,7 @@
-"""Two hundred fixed seeds, and fifty that are new with every change of the code.
+"""Runs two hundred fixed seeds, and fifty that change with the code.
 
-The fixed ones tell a change that breaks something from bad luck. The new ones are luck, and in a year of changes they
-are more than anybody would run on purpose. They follow from the code itself: the same code gets the same seeds wherever
-it is tested, and what passes here does not fail elsewhere. One that fails belongs in `pinned.py`.
+The fixed seeds distinguish a regression from bad luck. The changing seeds add coverage over time. They are derived from
+the source code, so the same code gets the same seeds on every machine. A seed that fails belongs in `pinned.py`.
 """
 
 from __future__ import annotations

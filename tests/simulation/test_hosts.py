@@ -1,4 +1,4 @@
-"""Every workload meets the faults of whole hosts, and passes."""
+"""Every workload passes under faults of whole hosts."""
 
 from __future__ import annotations
 

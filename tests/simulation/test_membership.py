@@ -1,4 +1,4 @@
-"""Memberships that change under faults, by fixed seeds. For planted bugs see `test_mutants`."""
+"""Membership changes under faults, on fixed seeds. For planted bugs, see `test_mutants`."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ from quorate_testing.sim.model.search import KEEP_LATEST, NO_TOTALS, Operation, 
 
 
 def _command(text: str) -> tuple[str, ...]:
-    """It is about `key`, unless it begins with `twin`."""
+    """Parse a command. Its key is `key`, unless the text begins with `twin`."""
     key = "twin" if text.startswith("twin ") else "key"
     name, *more = text.removeprefix("twin ").split()
     return name, key, *more

@@ -1,8 +1,7 @@
-"""Planted bugs: the simulator must see each of them within a few seeds (`quorate_testing.sim.mutants`).
+"""The simulator must find each planted bug within a few seeds (`quorate_testing.sim.mutants`).
 
-A checker that never fired proves nothing. How many seeds each mutant takes was measured over disjoint ranges of seeds;
-here each is hunted once, from a fixed seed, within a bound that leaves room for luck, since every change of the code
-makes each seed another schedule. A bug that is too rare for that is planted in a scenario, with
+Each mutant is searched for once, from a fixed seed. The bound leaves room for bad luck, because every code change gives
+each seed a different schedule. A bug that is too rare for this is planted in a scenario instead, with
 `tests.planted_bugs.caught`.
 """
 
@@ -24,12 +23,12 @@ from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import ALIASES, Mutant, hunted, mutants, named, planted
 from quorate_testing.sim.run import run
-from quorate_testing.sim.runner.mutant_search import SEEDS_MAX, Hunt, hunt, median_seeds, search_ranges, seen_by
+from quorate_testing.sim.runner.mutant_search import SEEDS_MAX, SearchResult, hunt, median_seeds, search_ranges, seen_by
 
 pytestmark = pytest.mark.sources
 
 FIRST_SEED = 120_000
-"""Of the ranges that were measured, one in which none of the rare ones takes long: these tests are many."""
+"""The start of a measured range of seeds in which no rare bug takes long to find."""
 FOUND_AT = {
     "a-hedge-counts-twice": 120_022,
     "a-hint-is-removed-although-it-has-changed": 120_007,
@@ -58,9 +57,9 @@ FOUND_AT = {
     "what-is-dead-is-listed": 120_004,
     "writes-go-by-the-w-before": 120_017,
 }
-"""Seeds that spare the longest hunts. If a change of the code shifts the schedule, the hunt goes on from there."""
+"""Seeds that shorten the longest searches. If a code change shifts the schedule, the search continues from there."""
 HUNTED_HERE = sorted(name for name, one in hunted().items() if one.options.workload != "mixed")
-"""`test_mixed` hunts the others."""
+"""`test_mixed` searches for the others."""
 
 
 def _outcome(*checks: str) -> Outcome:
@@ -207,8 +206,8 @@ def test_hunts_use_separate_seeds_and_their_median_counts_failures_to_find() -> 
     found = search_ranges(mutant, 2, seeds_max=5)
     assert [one.seed - (one.caught_at or 0) + 1 for one in found] == [1, 100_001]
 
-    def after(caught_at: int | None) -> Hunt:
-        return Hunt("x", caught_at, "", "", 1, SimOptions())
+    def after(caught_at: int | None) -> SearchResult:
+        return SearchResult("x", caught_at, "", "", 1, SimOptions())
 
     assert median_seeds([after(3), after(None), after(5)]) == 5
     assert median_seeds([after(3), after(None), after(None)]) is None

@@ -1,4 +1,4 @@
-"""Clusters in several regions: fixed seeds, and stories of what regions must survive."""
+"""Clusters in several regions: fixed seeds, and scenarios that regions must survive."""
 
 from __future__ import annotations
 

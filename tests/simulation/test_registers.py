@@ -1,4 +1,4 @@
-"""Buckets without conflicts, by fixed seeds: each key is one linearizable register, whatever happens to the cluster."""
+"""On fixed seeds, each `conflicts=none` key is a linearizable register under every fault."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from quorate_testing.sim.runner.replay import replay_command
 from tests.simulation.tiers import tiers
 
 OPTIONS = SimOptions(seconds=10, clients=1, keys=1, cold_keys=2, register_clients=5)
-"""With all kinds of faults, and hardly any load but this."""
+"""All kinds of faults, with almost no load apart from the register clients."""
 FIRST_SEED = 2_000_000
 
 

@@ -134,11 +134,11 @@ def test_a_fallback_whose_sync_outlasts_the_put_keeps_whole_hints() -> None:
     answers = story.put(4, key, b"value", w=1, timeout_ms=500)
     story.passes(4_000)
     assert isinstance(answers[0], Failure) and answers[0].kind == "unknown"
-    assert story.cluster.copies.hints_left() == {4: 3}, "one for each replica"
+    assert story.cluster.copies.hint_counts() == {4: 3}, "one for each replica"
     story.cluster.machines[4].disk.recover()
     story.heal()
     story.passes(3_000)
-    assert story.cluster.copies.hints_left() == {}
+    assert story.cluster.copies.hint_counts() == {}
     assert story.copies(key, b"value") == 3
 
 
@@ -149,13 +149,13 @@ def test_hints_are_delivered_after_a_restart_of_their_fallback_without_traffic()
     home, coordinator, _ = story.replicas(key)
     story.cut_off(home)
     assert isinstance(story.answered(story.put(coordinator, key, b"value", w=3)), PutResult)
-    (holder,) = story.cluster.copies.hints_left()
+    (holder,) = story.cluster.copies.hint_counts()
     assert holder not in story.replicas(key)
     story.cluster.kill(holder)
     story.heal(but=holder)
     story.cluster.start(holder)
     story.passes(5_000)
-    assert story.cluster.copies.hints_left() == {}
+    assert story.cluster.copies.hint_counts() == {}
     assert story.cluster.stored(home, story.cluster.locate(BUCKET, key)) is not None
 
 
@@ -191,7 +191,7 @@ def test_both_sides_of_a_partition_take_writes_and_keep_both() -> None:
             assert isinstance(story.answered(story.put(node, b"k", value)), PutResult)
     story.heal()
     story.passes(3_000)
-    assert story.cluster.copies.hints_left() == {}
+    assert story.cluster.copies.hint_counts() == {}
     for node in story.replicas(b"k"):
         values = [sibling.value for sibling in story.get(node, b"k", r=3).siblings]
         assert len(values) >= 2, values
@@ -234,7 +234,8 @@ def test_a_listing_is_answered_within_its_time_although_its_replicas_differ() ->
     answers: list[KeysPage | Failure] = []
     store.keys(KeysRequest(BUCKET, b"", 10, "", 1_000), answers.append)
     story.passes(300)
-    links[2, 1].loss = links[3, 1].loss = 1.0  # What the scans found is on its way; the reads will wait in vain.
+    # The scans' results are already in flight. The replies to the reads will be lost.
+    links[2, 1].loss = links[3, 1].loss = 1.0
     story.passes(750)
     assert len(answers) == 1 and isinstance(answers[0], Failure) and answers[0].kind == "unavailable"
 
@@ -276,8 +277,7 @@ def test_a_put_that_is_sent_before_its_commit_is_caught() -> None:
 
 
 def test_bucket_properties_survive_a_loss_of_power_in_either_mode() -> None:
-    """With durability `os` they were confirmed and not synced: a machine came back and took a strict bucket for sloppy
-    again. (The META space of a disk, as a loss of all that is not synced would leave it.)"""
+    """With durability `os`, a machine once lost its unsynced META space, and then treated a strict bucket as sloppy."""
     for durability in ("os", "fsync"):
         story = Story(nodes=5, durability=durability)
         story.set_bucket(strict="true")

@@ -1,7 +1,7 @@
-"""Whole clusters under faults, on fixed seeds: nothing acknowledged is lost, all replicas agree in the end.
+"""Runs whole clusters under faults, on fixed seeds. No acknowledged write is lost, and all replicas converge.
 
-The command `quorate sim --runs 300` runs the same at length. What a seed once showed is retold in
-`test_scenarios.py`: any change to the code makes every seed another schedule, and a scenario stays.
+`quorate sim --runs 300` is a longer version. Bugs that a seed has found are kept in `test_scenarios.py`, because any
+code change gives every seed a different schedule.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ STATES = {
     "records_damaged",
     "fenced by their disks",
 }
-"""What nodes count, and some of these seeds must bring them to."""
+"""The counters that at least one of these seeds must raise."""
 
 
 @pytest.mark.parametrize("seed", tiers(range(3), extended=1))
@@ -104,7 +104,7 @@ def test_members_share_hosts_and_replicas_do_not(monkeypatch: pytest.MonkeyPatch
 
 @pytest.mark.slow
 def test_large_values_are_written_and_read() -> None:
-    """Larger than a frame takes together with others; repeated attempts of a put have the same value."""
+    """These values need a frame of their own. Retries of a put must have the same value."""
     seed = next(seed for seed in range(50) if choose(Streams(seed), SimOptions()).large_values)
     simulation = Simulation(seed, SimOptions(seconds=10, faults=("kill",)))
     assert simulation.run().violations == []

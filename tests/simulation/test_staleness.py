@@ -1,7 +1,7 @@
 """A node's staleness estimate matches what readers see, on real nodes whose links have known delays.
 
-The node knows nothing of the links but what its own requests took. Puts are made at node 1; their readers are at the
-others, which is what `fresh_elsewhere` is of.
+The node learns the delays only from its own requests. Node 1 takes the puts and the other nodes serve the reads, which
+is the case that `fresh_elsewhere` estimates.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from tests.simulation.tiers import tiers
 
 MEASURED_PUTS = 800
 SPACING_MS = 40.0
-"""Longer than nearly all frames take, so that none waits for the one before."""
+"""Longer than nearly every frame's delay, so no frame queues behind another."""
 OBSERVED = 400
-"""Puts, each with a read, for each time that is looked at."""
+"""Number of put-and-read pairs for each measured delay."""
 TOLERANCE = 0.075
 """Three standard deviations of an observed share at its worst, 0.5."""
 LATE = 0.05
-"""By so much more a share may be told too low. The least delay that ages are counted from is let rise by a thousandth
-of the time (`net.age`): some half a millisecond on links as slow and as idle as these."""
+"""Extra tolerance for estimates that are too low. The baseline delay in `net.age` rises by a thousandth of the elapsed
+time, which is about half a millisecond on these slow, idle links."""
 AFTER_MS = (5.0, 0.0, 1.0, 20.0)
 
 
@@ -36,7 +36,7 @@ class Cluster(Story):
     """Three nodes on slow links, of which node 1 has measured its own."""
 
     def __init__(self, delays_ms: dict[tuple[int, int], tuple[float, float]]) -> None:
-        """`delays_ms`: link → (least delay, mean of what comes on top, exponentially distributed)."""
+        """`delays_ms` has, for each link, its minimum delay and the mean of an exponential extra delay."""
         with patch("quorate_testing.sim.run.has_slow_reads", return_value=False):  # Only the links may cause delays.
             super().__init__(nodes=3, durability="os")
         for link, (least, mean) in delays_ms.items():
@@ -69,7 +69,7 @@ class Cluster(Story):
         return share
 
     def observed(self, r: int, w: int, after_ms: float) -> float:
-        """The share of reads that see a put when they begin so long after its acknowledgement."""
+        """Return the share of reads that see a put when they begin `after_ms` after its acknowledgement."""
         loop = self.simulation.loop
         seen: list[bool] = []
 

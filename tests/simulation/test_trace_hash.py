@@ -1,4 +1,4 @@
-"""The same seed gives the same trace in another process, whatever its string hashes are; another seed another one."""
+"""A seed gives the same trace in any process, whatever its string hashes. Different seeds give different traces."""
 
 from __future__ import annotations
 

@@ -42,7 +42,7 @@ def test_without_faults_every_change_succeeds() -> None:
 
 
 class Past:
-    """A history of one key, and what is stored in the end."""
+    """The history of one key, and its final record."""
 
     def __init__(self, kind: bytes) -> None:
         self.key = KEYS[kind]
@@ -50,7 +50,7 @@ class Past:
         self.write = ElementWrite(None, 1 << 48, 1, 1)
 
     def has(self, change: Change, began: int, ended: int | None, stored: bool = True) -> Past:
-        """`change` took that long, or its outcome is unknown (None)."""
+        """Add `change` with its start and end time. An end of None means that its outcome is unknown."""
         entry = ElementWriteEntry(self.key, 0, change, began)
         if ended is not None:
             entry.ended_us, entry.acknowledged = ended, True

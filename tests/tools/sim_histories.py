@@ -39,7 +39,7 @@ def observer_of(*stored: Record, member: int = 1) -> Observer:
 def write(
     value: bytes, *, number: int = 0, acked: VersionVector | None = None, unknown: bool = False, **fields: object
 ) -> WriteEntry:
-    """`context` None: none was passed, so it replaces everything."""
+    """Return a write. Without a `context`, it replaces everything."""
     fields.setdefault("context", {})
     entry = WriteEntry(number, KEY, value, attempts_unknown=int(unknown), **fields)  # type: ignore[arg-type]
     if acked is not None:

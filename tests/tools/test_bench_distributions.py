@@ -1,7 +1,7 @@
-"""The choosers draw what their formulas say, to within the chance of the fixed seeds.
+"""The key distributions match their formulas, within sampling error.
 
-The twin here computes the exact probability of every rank by inverting the formula: the ranks that a random number
-leads to are an interval of numbers, and the interval's length is the probability.
+The reference computes each rank's exact probability by inverting the formula: it is the length of the interval of
+random numbers that lead to the rank.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def exact_ranks(items: int) -> list[float]:
 
 
 def assert_drawn_from(expected: list[float], counts: Counter[int], draws: int) -> None:
-    """Chi-square, five standard deviations above its mean at most; rare outcomes are counted together."""
+    """Assert that chi-square is at most five standard deviations above its mean. Rare outcomes are pooled."""
     assert set(counts) <= set(range(len(expected)))
     common = [outcome for outcome, share in enumerate(expected) if share * draws >= 10]
     elements = [(expected[outcome] * draws, counts[outcome]) for outcome in common]
@@ -60,7 +60,7 @@ def test_zipfian_folds_hashed_ranks_onto_the_keys(keys: int, ranks: int) -> None
         expected[key_of(rank, keys)] += share
     zeta = sum(1 / rank**THETA for rank in range(1, ranks + 1))
     assert_drawn_from(expected, Counter(islice(zipfian(keys, Random(3), ranks, zeta), DRAWS)), DRAWS)
-    # The formula approximates the law of Zipf. It may be this far from it, all ranks together, and is exact for two.
+    # The formula approximates Zipf's law. This bounds its total error over all ranks. The first two ranks are exact.
     law = [1 / (rank + 1) ** THETA / zeta for rank in range(ranks)]
     assert sum(abs(a - b) for a, b in zip(shares, law, strict=True)) / 2 < 0.07
 
@@ -73,7 +73,7 @@ def test_the_hottest_keys_are_as_hot_as_those_of_ycsb() -> None:
     assert (first, second) == (key_of(0, keys), key_of(1, keys))
     assert often / DRAWS == pytest.approx(1 / ZETA, rel=0.1)
     assert less / DRAWS == pytest.approx(0.5**THETA / ZETA, rel=0.1)
-    # The sum over so many ranks is an integral beyond the first few.
+    # Beyond the first few ranks, an integral approximates the sum.
     head = sum(1 / rank**THETA for rank in range(1, 1001))
     rest = (RANKS ** (1 - THETA) - 1000.5 ** (1 - THETA)) / (1 - THETA)
     assert pytest.approx(head + rest, rel=1e-4) == ZETA

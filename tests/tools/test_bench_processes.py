@@ -21,7 +21,7 @@ LOAD = Load(concurrency=2, seconds=0.05, value_bytes=10, keys=4, warm_up=0.0)
 
 @pytest.fixture
 def nowhere() -> Iterator[Cluster]:
-    """A port that refuses all connections."""
+    """Yield a cluster whose port refuses all connections."""
     with held_port() as port:
         yield Cluster(f"127.0.0.1:{port}", None, 200.0, b"b")
 

@@ -84,7 +84,7 @@ def test_each_kind_of_operation_has_its_own_figures() -> None:
 @given(st.lists(st.floats(1e-6, 100), min_size=1, max_size=200))
 @settings(max_examples=50, deadline=None)
 def test_percentiles_equal_those_of_the_sorted_list(seconds: list[float]) -> None:
-    """Within a microsecond, or a thousandth."""
+    """Percentiles are accurate to a microsecond, or to a thousandth of their value."""
     found = Recorded("get")
     for each in seconds:
         found.succeeded(0.0, "get", each)

@@ -1,4 +1,4 @@
-"""`quorate bench` as it is typed: its options, its lines, and its exit code."""
+"""The command line of `quorate bench`: its options, its output, and its exit code."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""`make compile`, and compiling during `make run`: cut short, twice at once, and beside a change of the sources.
+"""`make compile` and the compilation in `make run`: interrupted, run twice in parallel, and while sources change.
 
-The tool works on a small checkout, whose setup.py says when it begins, and builds when it is told to go on.
+The tool runs on a small checkout, whose setup.py reports its start and then waits for the test.
 """
 
 from __future__ import annotations

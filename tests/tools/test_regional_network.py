@@ -1,4 +1,4 @@
-"""What joins regions on one machine: latencies as text, and the switch that delays frames by source and target."""
+"""The network between regions on one machine: parsing latencies, and delaying frames by source and target."""
 
 from __future__ import annotations
 

@@ -131,7 +131,7 @@ def test_a_search_that_reaches_its_bound_is_undecided() -> None:
 
 
 def test_memoization_reduces_orders_to_sets() -> None:
-    """Of eight writes that overlap there are 40,320 orders, and 8 · 2⁷ pairs of a set and the last of it."""
+    """Eight overlapping writes have 40,320 orders, but only 8 · 2⁷ pairs of a finished set and its last write."""
     judgement = search(hard(8))
     assert judgement.verdict == NOT_LINEARIZABLE
     assert 128 < judgement.states <= 8 * 2**7 + 1

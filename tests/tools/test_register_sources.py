@@ -41,7 +41,7 @@ STORED = (record({A: 1}, ONE), record({A: 1, B: 1}, TWO), record({A: 2, B: 1}, G
 
 class TestOfHistory:
     def reads(self, *reads: ReadEntry, writes: tuple[WriteEntry, ...] = ()) -> list[object]:
-        """What these reads saw, by the numbers of the writes."""
+        """Return the number of the write that each read saw."""
         history = History(list(writes) or [put(1, 0), put(2, 10), put(3, 20, delete=True)], list(reads))
         operations = registers_of(history, [KEY], observer_of(*STORED), QUORUM)[KEY]
         return [operation.value for operation in operations if operation.kind == READ]

@@ -1,4 +1,4 @@
-"""Zones on histories that are known to be good or bad, as figures: a letter is an operation, time goes to the right."""
+"""The zone algorithm on histories that are known to be good or bad. In the diagrams, time runs to the right."""
 
 from __future__ import annotations
 

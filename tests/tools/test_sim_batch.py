@@ -1,4 +1,4 @@
-"""Batches: order, processes that die or hang, each seed twice with other string hashes, and what is left after that."""
+"""Batches of seeds: their order, processes that die or hang, running each seed twice, and cleanup."""
 
 from __future__ import annotations
 

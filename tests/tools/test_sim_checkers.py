@@ -1,4 +1,4 @@
-"""The checkers on histories that are known to be good or bad, and the observer that tells them the dots."""
+"""The checks on histories that are known to be good or bad, and the observer that gives them the dots."""
 
 from __future__ import annotations
 
@@ -309,7 +309,7 @@ def test_a_hint_counts_as_a_copy_unless_the_write_was_strict() -> None:
     lab.hint(4, 3, FIRST)
     assert lab.copies.count(KEY, (A, 1), strict=False) == 2, "two hints on one node are one copy"
     assert lab.copies.count(KEY, (A, 1), strict=True) == 1
-    assert lab.copies.hints_left() == {4: 2}
+    assert lab.copies.hint_counts() == {4: 2}
 
 
 def test_an_unsynced_write_is_not_a_durable_copy() -> None:

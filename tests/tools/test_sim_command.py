@@ -1,4 +1,4 @@
-"""`quorate sim`: what it prints, what it exits with, and that a failing seed can be replayed."""
+"""`quorate sim`: its output, its exit code, and the replay of a failing seed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The simulated disk fails as the unreliable engine does, which fails as RocksDB does; and nodes on it must say so."""
+"""The simulated disk fails like the unreliable engine, which imitates RocksDB. Nodes must report such failures."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ STEPS = st.lists(
 
 
 class Pair:
-    """The simulated disk and the unreliable engine, which are told to do the same."""
+    """Applies the same operations to the simulated disk and to the unreliable engine."""
 
     def __init__(self) -> None:
         self.loop = VirtualLoop()

@@ -1,4 +1,4 @@
-"""Faults have names, and a run without one of them differs by nothing but what follows from that."""
+"""Faults have names, and skipping one changes only its own consequences."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.simulation.tiers import tiers
 
 LINE = re.compile(r"FAULT  ([fdmj]\d+) (.*?): (.*)$")
 FREE_OF_STATE = ("partition", "one way", "isolate", "reset", "slow link", "slow node", "loss", "ring", "clock jump")
-"""What they do is drawn, and depends on nothing that happens in the run."""
+"""Kinds of faults whose effect depends only on the seed, not on the state of the run."""
 
 
 def faults_of(seed: int, options: SimOptions) -> tuple[Outcome, list[tuple[str, str, str]]]:

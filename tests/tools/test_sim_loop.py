@@ -1,4 +1,4 @@
-"""Virtual time: order, death, pauses, fuses, and clocks that are wrong in known ways."""
+"""Virtual time: the order of callbacks, killed and paused processes, scheduled faults, and clock errors."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ SILENCE_MS = PEER_SILENCE_TIMEOUT_MS + PEER_PING_INTERVAL_MS
 
 
 class Listener:
-    """A node that notes what it hears, as (time in ms, what)."""
+    """A fake node that records each event as (time in ms, description)."""
 
     def __init__(self, loop: VirtualLoop) -> None:
         self._loop = loop

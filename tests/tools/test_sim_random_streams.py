@@ -30,7 +30,7 @@ def test_draws_of_one_stream_do_not_disturb_another() -> None:
 
 def test_numbers_are_the_same_in_every_process() -> None:
     rng = Streams(42).stream("faults")
-    # Written down once: a change here makes every known seed another run.
+    # These values are fixed, because a change would give every known seed a different run.
     assert [rng.below(1_000) for _ in range(4)] == [388, 446, 894, 911]
 
 

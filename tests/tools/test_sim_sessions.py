@@ -83,7 +83,7 @@ CASES_WITHOUT_A_QUORUM = [
 
 
 def collected(at_us: int, clock: VersionVector) -> CollectedTombstones:
-    """At this time the record of the key, which knew `clock`, was removed for good."""
+    """Return an observer that saw the key's record, with this `clock`, collected at `at_us`."""
     tombstones = CollectedTombstones(
         horizon_ms=int, now_us=int, replicas=lambda key: (), known=lambda member, key: None
     )
@@ -153,7 +153,7 @@ class TestMonotonicReads:
     def judge(
         self, first: VersionVector, later: VersionVector, *, r: int = 3, acked: bool = False, **options: object
     ) -> list[str]:
-        """Two reads of session 1; session 2 has put A's first event, and perhaps been told so."""
+        """Check two reads of session 1, after session 2 has put A's first event, which may be acknowledged."""
         write = put(b"one", 10, {A: 1} if acked else None, session=2)
         reads = [read(20, first), read(40, later, r=r)]
         return found(judge([write], reads, ONE, **options))  # type: ignore[arg-type]
@@ -310,7 +310,7 @@ def by_definition(history: History, observer: Observer) -> set[tuple[str, int]]:
 
 
 def told(violation: Violation) -> tuple[str, int]:
-    """(guarantee, when the offending read began), from what the finding says."""
+    """Return (guarantee, start of the offending read), parsed from a violation's message."""
     interval = re.search(r"from (\d+) to", violation.message)
     end = re.search(r"at (\d+) µs", violation.message)
     assert interval or end

@@ -27,7 +27,7 @@ DELETED = Record({A: 2}, [tombstone(A, 2, 20)])
 
 
 class World:
-    """Three replicas, one key, a horizon."""
+    """Three replicas of one key, and the time before which tombstones may be collected."""
 
     def __init__(self, horizon_ms: int = 100) -> None:
         self.known: dict[int, VersionVector | None] = {1: {A: 2}, 2: {A: 2}, 3: {A: 2}}

@@ -22,7 +22,7 @@ KEY = b"\x00\x00\x05cartskey"
 
 
 class OneKey:
-    """As much of a cluster as `make_history` asks for."""
+    """The part of a cluster that `make_history` uses."""
 
     def locate(self, bucket: bytes, key: bytes) -> bytes:
         return KEY
@@ -65,7 +65,8 @@ def test_a_retried_write_is_found_by_time_and_clock(
 
 
 def test_an_answer_is_wrong_only_if_it_is_wrong_with_each_candidate() -> None:
-    """The retry's dots have the same time; a later write replaced one of them, whichever the judge looks at first."""
+    """The retry's dots have the same timestamp, and a later write replaced one of them. The order of checking must not
+    matter."""
     twin = Sibling(B, 1, 5 << 16, b"one", operation=7)
     both = Record({A: 1, B: 1}, [ONE_AT_A, twin])
     for replaced, left, later in ((ONE_AT_A, twin, (A, 2)), (twin, ONE_AT_A, (B, 2))):

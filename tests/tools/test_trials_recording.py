@@ -1,5 +1,4 @@
-"""Side files: everything that an engine took is in them, and what a kill left open is settled by the next
-incarnation."""
+"""Side files record every batch that an engine stored. The next process resolves a batch that a kill interrupted."""
 
 from __future__ import annotations
 
@@ -17,7 +16,7 @@ NAME = "n1"
 
 
 class Killed(BaseException):
-    """The process ends here."""
+    """Raised to simulate a kill at this point."""
 
 
 class NoScheduler:
@@ -31,7 +30,7 @@ class NoScheduler:
 
 
 class FragileEngine(MemoryEngine):
-    """An engine whose next write can be made to fail, or to be the last thing that happens, before or after it."""
+    """An engine whose next write can fail, or be killed just before or after it is stored."""
 
     trouble = ""
 

@@ -27,7 +27,7 @@ BODY = encode_record(Record({ACTOR: 1}, [Sibling(ACTOR, 1, 5 << 16, b"one", oper
 
 
 class NoScheduler:
-    """For engines that nobody asks to sync."""
+    """A scheduler for engines that are never asked to sync."""
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         raise AssertionError("nothing is synced here")

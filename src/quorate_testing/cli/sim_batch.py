@@ -20,7 +20,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from quorate.cli.exit_codes import ERROR, INTERRUPTED, OK
 from quorate.cli.output.tables import show_table
-from quorate_testing.cli.sim_single_run import VIOLATIONS_SHOWN, show_outcome
+from quorate_testing.cli.sim_single_run import VIOLATIONS_SHOWN, print_outcome
 from quorate_testing.sim.base.check_names import check_name
 from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.mixed.features import FEATURES, pair
@@ -83,7 +83,7 @@ def _print_outcomes(judged: CheckedRuns, summary: Summary, as_json: bool) -> Non
                     line["difference"] = msgspec.to_builtins(difference)
                 click.echo(json.dumps(line))
             elif summary.seeds == 1 or not outcome.ok:
-                show_outcome(outcome, summary.options)
+                print_outcome(outcome, summary.options)
             if difference is not None and not as_json:
                 _show_difference(difference)
             failed = summary.runs - summary.passed

@@ -16,7 +16,7 @@ from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.run import run
 from quorate_testing.sim.runner.batch import limit_s, run_task, run_tasks
 from quorate_testing.sim.runner.replay import replay_command
-from quorate_testing.sim.runner.shrink import Shrinker, Shrunk
+from quorate_testing.sim.runner.shrink import Shrinker, ShrinkResult
 from quorate_testing.sim.runner.transcript import LEGEND, MARK, run_with_transcript
 from quorate_testing.sim.runner.workers import Workers
 
@@ -26,7 +26,7 @@ LINES_SHOWN = 200
 LINES_AFTER = 20
 
 
-def show_outcome(outcome: Outcome, options: SimOptions) -> None:
+def print_outcome(outcome: Outcome, options: SimOptions) -> None:
     """Print the verdict of one run. A failure includes its violations and the command that replays it."""
     verdict = click.style("ok", fg="green") if outcome.ok else click.style("FAILED", fg="red", bold=True)
     click.echo(f"seed {outcome.seed}: {verdict}  trace {outcome.trace_hash}  durability {outcome.durability}")
@@ -42,7 +42,7 @@ def show_outcome(outcome: Outcome, options: SimOptions) -> None:
 def tell(seed: int, options: SimOptions, about: str, only: tuple[str, ...]) -> int:
     """Run one seed and print its transcript. Returns the exit code."""
     outcome = run_with_transcript(seed, options, click.echo, about, only)
-    show_outcome(outcome, options)
+    print_outcome(outcome, options)
     return OK if outcome.ok else ERROR
 
 
@@ -54,13 +54,13 @@ def shrink_and_print(
     if outcome.ok:
         click.echo(f"seed {seed} passes; there is nothing to shrink", err=True)
         return OK
-    show_outcome(outcome, options)
+    print_outcome(outcome, options)
     shrunk = _shrink_with_progress(outcome, options, jobs, runs_max)
     smallest = shrunk.outcome
     rest = "" if shrunk.complete else "; --shrink-runs was reached, more may help"
     click.echo(f"smallest of {shrunk.runs} runs: {_describe_size(shrunk.options, smallest)}{rest}")
     _print_events_around_failure(seed, shrunk.options, about, only)
-    show_outcome(smallest, shrunk.options)
+    print_outcome(smallest, shrunk.options)
     return ERROR
 
 
@@ -91,7 +91,7 @@ def _print_events_around_failure(seed: int, options: SimOptions, about: str, onl
         click.echo(line)
 
 
-def _shrink_with_progress(outcome: Outcome, options: SimOptions, jobs: int, runs_max: int) -> Shrunk:
+def _shrink_with_progress(outcome: Outcome, options: SimOptions, jobs: int, runs_max: int) -> ShrinkResult:
     seed = outcome.seed
     columns = (TextColumn("making it smaller"), BarColumn(), MofNCompleteColumn(), TextColumn("runs"))
     console = Console(stderr=True)

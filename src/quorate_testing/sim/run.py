@@ -42,7 +42,7 @@ from quorate_testing.sim.checks.ring_changes import check_quorums
 from quorate_testing.sim.cluster.cluster import Cluster, Machine, add_counts
 from quorate_testing.sim.cluster.swarm import COLLECT_QUIET_MS, SWEEP_INTERVAL_MS, choose
 from quorate_testing.sim.faults.bucket_settings import BucketChanges
-from quorate_testing.sim.faults.days import AROUND_MS
+from quorate_testing.sim.faults.days import GRACE_MARGIN_MS
 from quorate_testing.sim.faults.membership import MembershipChanges
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.machine.pages import paging
@@ -286,8 +286,8 @@ class Simulation:
             return
         if self.planning:
             self._await_membership()
-        if not self.wait_until(lambda: not self.cluster.copies.hints_left(), HANDOFF_LIMIT_MS):
-            left = self.cluster.copies.hints_left()
+        if not self.wait_until(lambda: not self.cluster.copies.hint_counts(), HANDOFF_LIMIT_MS):
+            left = self.cluster.copies.hint_counts()
             self._report_violation("hint", f"hints were not delivered (member: hints): {left}")
         if not self.wait_until(lambda: not self.cluster.bootstrap(), BOOTSTRAP_LIMIT_MS, REPAIR_STEP_MS):
             message = f"stores are still bootstrapping or fenced (member: partitions): {self.cluster.bootstrap()}"
@@ -416,7 +416,7 @@ class Simulation:
         """
         self.advance(COLLECT_QUIET_MS)
         grace_ms = self.choices.options_of_nodes.grace_ms
-        self.cluster.pass_days(grace_ms - 2 * AROUND_MS)
+        self.cluster.pass_days(grace_ms - 2 * GRACE_MARGIN_MS)
         self.advance(2 * SWEEP_INTERVAL_MS + COLLECT_QUIET_MS)
         self.cluster.pass_days(grace_ms)
         if not self.wait_until(lambda: not self.judge.dead(), COLLECTION_LIMIT_MS, REPAIR_STEP_MS):

@@ -33,7 +33,7 @@ from quorate_testing.trials.workload import now_us
 
 BACKUPS: Final = 4
 CHANGES: Final = ("wipe", "join", "leave")
-FAULTS_IN_CHANGE_MAX: Final = 10
+FAULTS_DURING_CHANGE_MAX: Final = 10
 """After this many faults, the trial waits for the change, which may never finish while nodes keep failing."""
 THINK_MEAN_S: Final = 0.04
 RETRY_S: Final = 0.5
@@ -91,7 +91,7 @@ class TransactionTrial:
         try:
             for cycle in range(cycles):
                 due = [kind for quarter, kind in enumerate(CHANGES, 1) if cycle == quarter * cycles // 4]
-                if cycle % FAULTS_IN_CHANGE_MAX == 0:
+                if cycle % FAULTS_DURING_CHANGE_MAX == 0:
                     await asyncio.gather(*changes)
                 for kind in due:
                     await asyncio.gather(*changes)

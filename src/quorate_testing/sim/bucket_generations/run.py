@@ -165,7 +165,7 @@ class BucketSimulation:
 
     def _write_late(self, members: list[int], round_: int) -> None:
         self._single_keys.write_alone(members, BUCKET, b"after %d" % round_, stays=True)
-        self._single_keys.count_alone(members, BUCKET, round_)
+        self._single_keys.increment_while_isolated(members, BUCKET, round_)
         if members and self._rng.chance(0.5):
             self._advance(ANSWERED_WITHIN_MS)
             self.cluster.kill(members[0])
@@ -261,7 +261,7 @@ class BucketSimulation:
         if not side:
             return
         numbers = sorted(self.cluster.machines)
-        self._single_keys.count_together(side, BUCKET, round_)
+        self._single_keys.increment_before_partition(side, BUCKET, round_)
         self._advance(ANSWERED_WITHIN_MS)
         for member in side:
             self.cluster.jump(member, -behind_ms)

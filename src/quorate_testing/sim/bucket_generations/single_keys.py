@@ -43,12 +43,12 @@ class SingleKeys:
         for number in members:
             self._write(number, PutRequest(bucket, b"%b at %d" % (key, number), b"v", w=1), [b"v"] * stays)
 
-    def count_together(self, members: list[int], bucket: bytes, round_: int) -> None:
+    def increment_before_partition(self, members: list[int], bucket: bytes, round_: int) -> None:
         """Each of these members adds to a counter before it is cut off. The change deletes that count."""
         for number in members:
             self._write(number, _addition(bucket, round_, number, 100, 0), [])
 
-    def count_alone(self, members: list[int], bucket: bytes, round_: int) -> None:
+    def increment_while_isolated(self, members: list[int], bucket: bytes, round_: int) -> None:
         """Each adds to the same counter after the change, with w=1."""
         for number in members:
             request = _addition(bucket, round_, number, 1, 1)

@@ -33,7 +33,7 @@ timeout."""
 AT_THE_END_US: Final = 1 << 62
 
 
-class Successors:
+class ReplacingWrites:
     """The writes of one key that replace all its values, ordered by their start."""
 
     def __init__(self, writes: Sequence[WriteEntry], replicas: int) -> None:
@@ -74,7 +74,7 @@ def check_write_order(
     check = _Check(history, observer, n)
     for key, mine in writes.items():
         sure = [one for one in mine if one.strict and one.acks and one.w >= quorum_min]
-        check.successors[key] = Successors([one for one in sure if one.context is None or last_write_wins(key)], n)
+        check.successors[key] = ReplacingWrites([one for one in sure if one.context is None or last_write_wins(key)], n)
         for one in sure:
             if not one.attempts_open and (one.operation or not one.attempts_unknown):
                 check.settled.update(((key, dot), one) for dot in observer.dots_of(one))
@@ -96,7 +96,7 @@ class _Check:
     def __init__(self, history: History, observer: Observer, n: int) -> None:
         self._history = history
         self._n = n
-        self.successors: dict[bytes, Successors] = {}
+        self.successors: dict[bytes, ReplacingWrites] = {}
         self.settled: dict[tuple[bytes, Dot], WriteEntry] = {}
         self.replaced: dict[tuple[bytes, Dot], list[WriteEntry]] = {}
         """For each event, the writes whose clients had read it."""

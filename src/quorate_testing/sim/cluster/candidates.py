@@ -52,6 +52,6 @@ def region_plan(
         return MembershipChange("join", region=missing[0]), [], names
     leaving = [member.number for member in regions[region]]
     others = [member.number for member in cluster.ring.members if member.number not in leaving]
-    if len(others) < MEMBERS_LEFT_MIN or not cluster.copies.hold_all(promised(), others):
+    if len(others) < MEMBERS_LEFT_MIN or not cluster.copies.hold_all_acknowledged(promised(), others):
         return None
     return MembershipChange("leave", region=region), leaving, []

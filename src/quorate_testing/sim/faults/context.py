@@ -53,7 +53,7 @@ class WorkloadData(NamedTuple):
     """For each storage key, a clock that covers what is acknowledged."""
     register_names: Iterable[tuple[bytes, bytes]]
     """(bucket, key) of the keys in `conflicts=none` buckets that were used."""
-    any_name: Callable[[SeededRng], tuple[bytes, bytes]]
+    random_key_name: Callable[[SeededRng], tuple[bytes, bytes]]
     """Returns a random key that clients use."""
 
 

@@ -24,7 +24,7 @@ POLL_MS = 250
 PATIENCE_POLLS = 80
 CALM_MS = 30_000
 """Long enough to find tombstones, prove that they can go, and remove them."""
-AROUND_MS = 90_000
+GRACE_MARGIN_MS = 90_000
 """The margin below and above `grace`. It exceeds the maximum clock skew."""
 
 
@@ -72,7 +72,9 @@ class Days:
         self.running = True
         self._rng = rng
         whole = self._cluster.options.grace_ms
-        total_ms = rng.choice((whole // 2, whole - AROUND_MS, whole + AROUND_MS, whole + AROUND_MS, 2 * whole))
+        total_ms = rng.choice(
+            (whole // 2, whole - GRACE_MARGIN_MS, whole + GRACE_MARGIN_MS, whole + GRACE_MARGIN_MS, 2 * whole)
+        )
         first_ms = int(total_ms * rng.choice((1.0, 1.0, 0.3, 0.6)))
         away = self._choose_absent(rng)
         how = self._take_offline(rng, away) if away else ""

@@ -653,7 +653,7 @@ class MixedSimulation:
         else:
             names = [name for name, one in zip(names, self._subjects, strict=True) if one.bucket.conflicts != ("none",)]
         self._wait(
-            lambda: not cluster.copies.hints_left() and all(map(self._replicas_agree, names)),
+            lambda: not cluster.copies.hint_counts() and all(map(self._replicas_agree, names)),
             "hints were not delivered, or replicas did not converge",
         )
 

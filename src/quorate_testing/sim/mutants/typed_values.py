@@ -17,13 +17,16 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
-TYPED = SimOptions(seconds=20, cell_clients=4)
+WITH_ELEMENT_CLIENTS = SimOptions(seconds=20, cell_clients=4)
 FEW = "only some seeds have clients that change typed values"
 READS_FIRST = "after nearly every fault the coordinator reads first, and so needs no second round"
 
 
 @mutant(
-    "A merge keeps the members that one replica has, and drops those that only the other has.", ("cells",), TYPED, FEW
+    "A merge keeps the members that one replica has, and drops those that only the other has.",
+    ("cells",),
+    WITH_ELEMENT_CLIENTS,
+    FEW,
 )
 def a_merge_drops_what_others_have_added(patches: Patches) -> None:
     def sync_elements(left: Record, right: Record) -> Elements:
@@ -33,7 +36,7 @@ def a_merge_drops_what_others_have_added(patches: Patches) -> None:
     genuine = patches.replace(algebra, "sync_elements", sync_elements)
 
 
-@mutant("A merge brings removed members back.", ("cells",), TYPED, FEW)
+@mutant("A merge brings removed members back.", ("cells",), WITH_ELEMENT_CLIENTS, FEW)
 def a_merge_brings_removed_members_back(patches: Patches) -> None:
     def sync_elements(left: Record, right: Record) -> Elements:
         return tuple(
@@ -43,7 +46,7 @@ def a_merge_brings_removed_members_back(patches: Patches) -> None:
     patches.replace(algebra, "sync_elements", sync_elements)
 
 
-@mutant("An increment replaces the partial sum of another node.", ("cells",), TYPED, FEW)
+@mutant("An increment replaces the partial sum of another node.", ("cells",), WITH_ELEMENT_CLIENTS, FEW)
 def an_increment_replaces_the_sum_of_another_node(patches: Patches) -> None:
     def own_sum(self: Any, elements: list[Element]) -> Element | None:
         return next((element for element in elements if amount_in(element.value) is not None), None)
@@ -51,7 +54,9 @@ def an_increment_replaces_the_sum_of_another_node(patches: Patches) -> None:
     patches.replace(writes.ElementWrite, "_own_sum", own_sum)
 
 
-@mutant("The second round of an increment keeps the reply of the first.", ("cells",), TYPED, FEW, READS_FIRST)
+@mutant(
+    "The second round of an increment keeps the reply of the first.", ("cells",), WITH_ELEMENT_CLIENTS, FEW, READS_FIRST
+)
 def a_second_round_keeps_the_first_reply(patches: Patches) -> None:
     def complete(self: Any, *rest: Any) -> Any:
         genuine(self, *rest)
@@ -63,7 +68,7 @@ def a_second_round_keeps_the_first_reply(patches: Patches) -> None:
 @mutant(
     "Replicas do not report members and increments that the coordinator has missed.",
     ("cells",),
-    TYPED,
+    WITH_ELEMENT_CLIENTS,
     FEW,
     READS_FIRST,
 )
@@ -75,6 +80,6 @@ def what_a_coordinator_has_missed_is_not_reported(patches: Patches) -> None:
     patches.replace(replica, "told", told)
 
 
-@mutant("An increment whose answer was lost is handed to another node.", ("cells",), TYPED, FEW)
+@mutant("An increment whose answer was lost is handed to another node.", ("cells",), WITH_ELEMENT_CLIENTS, FEW)
 def an_increment_is_handed_to_two_nodes(patches: Patches) -> None:
     patches.replace(ForwardOperation, "_may_be_repeated", lambda self: True)

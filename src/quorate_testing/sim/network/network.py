@@ -209,7 +209,7 @@ class Network:
             return
         refused = not first.admits(high) or not second.admits(low)
         old = self._connections.get(pair)
-        if old is not None and old.stands_between(first, second):
+        if old is not None and old.is_open_between(first, second):
             return
         paused = max(first.process.paused_until_us, second.process.paused_until_us) > self._loop.now_us
         if paused or self.links[low, high].blocked or self.links[high, low].blocked:

@@ -37,7 +37,7 @@ class Connection:
         """When each side last received a frame, by its own monotonic clock."""
         self._ages = {number: FrameAge() for number in transports}
 
-    def stands_between(self, first: SimTransport, second: SimTransport) -> bool:
+    def is_open_between(self, first: SimTransport, second: SimTransport) -> bool:
         """True if the connection joins exactly these two processes, and neither side has closed it."""
         ends = list(self.transports.values())
         return first in ends and second in ends and CLOSED not in self.state.values()

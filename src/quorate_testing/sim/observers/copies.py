@@ -87,7 +87,7 @@ class Copies:
         """Return the clock of a key on this member's disk. Empty if the record is damaged."""
         return self._clock(stored_key, self._disks[member].values[Space.DATA].get(stored_key))
 
-    def hints_left(self) -> dict[int, int]:
+    def hint_counts(self) -> dict[int, int]:
         """Return the number of hints on each member that has any."""
         return {
             member: len(disk.keys[Space.HINTS])
@@ -104,7 +104,7 @@ class Copies:
                 known = join(known, hinted_clock(readable_hint(hint_key(home, stored_key), stored)))
         return known
 
-    def hold_all(self, acked_clocks: Mapping[bytes, VersionVector], members: Sequence[int]) -> bool:
+    def hold_all_acknowledged(self, acked_clocks: Mapping[bytes, VersionVector], members: Sequence[int]) -> bool:
         """True if these members durably hold every acknowledged event."""
         for stored_key, acked in acked_clocks.items():
             clocks = [self._durable_clock(member, stored_key) for member in members]

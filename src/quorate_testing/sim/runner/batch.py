@@ -61,7 +61,7 @@ def run_tasks(tasks: Iterable[Task], workers: Workers[Task, Outcome]) -> Iterato
 
     for result in workers.results(remembered()):
         seed, _ = given.pop(0)
-        yield lost_run(seed, str(result)) if isinstance(result, WorkerLost) else result
+        yield lost_run_outcome(seed, str(result)) if isinstance(result, WorkerLost) else result
 
 
 def run_batch(seeds: Iterable[int], options: SimOptions, jobs: int, hash_seed: int | None = None) -> Iterator[Outcome]:
@@ -75,7 +75,7 @@ def run_batch(seeds: Iterable[int], options: SimOptions, jobs: int, hash_seed: i
         yield from run_tasks(((seed, options) for seed in seeds), workers)
 
 
-def lost_run(seed: int, why: str) -> Outcome:
+def lost_run_outcome(seed: int, why: str) -> Outcome:
     """Return the outcome of a run whose process died or hung."""
     return Outcome(seed, "", 0, 0, "", {}, {}, [Violation("exception", f"{why}; run it alone to see more")])
 

@@ -8,7 +8,7 @@ import msgspec
 
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.registry import Mutant
-from quorate_testing.sim.runner.mutant_search import Hunt, median_seeds
+from quorate_testing.sim.runner.mutant_search import SearchResult, median_seeds
 
 
 class MutantResult(msgspec.Struct, frozen=True):
@@ -37,7 +37,7 @@ class MutantReport(msgspec.Struct, frozen=True):
     mutants: list[MutantResult]
 
 
-def found(mutant: Mutant, hunts: Sequence[Hunt]) -> MutantResult:
+def found(mutant: Mutant, hunts: Sequence[SearchResult]) -> MutantResult:
     """Summarize the searches for one mutant. `hunts` is empty if there were none."""
     return MutantResult(
         name=mutant.name,

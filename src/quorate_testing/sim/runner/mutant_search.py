@@ -25,7 +25,7 @@ RANGES_APART: Final = 100_000
 """The distance between the first seeds of two searches."""
 
 
-class Hunt(msgspec.Struct, frozen=True):
+class SearchResult(msgspec.Struct, frozen=True):
     """The result of one search for a mutant."""
 
     name: str
@@ -46,7 +46,7 @@ def hunt(
     jobs: int = 1,
     on_progress: Callable[[int], None] = lambda tried: None,
     options: SimOptions | None = None,
-) -> Hunt:
+) -> SearchResult:
     """Run `seeds` (at least one) in order until a check finds `mutant`. Calls `on_progress(seeds tried)` after each.
 
     `options` defaults to the mutant's own. An exception from the planted bug becomes a violation.
@@ -58,8 +58,8 @@ def hunt(
             on_progress(tried)
             found = seen_by(mutant, outcome)
             if found is not None:
-                return Hunt(mutant.name, tried, found.check, found.message, outcome.seed, chosen)
-    return Hunt(mutant.name, None, "", "", seeds[-1], chosen)
+                return SearchResult(mutant.name, tried, found.check, found.message, outcome.seed, chosen)
+    return SearchResult(mutant.name, None, "", "", seeds[-1], chosen)
 
 
 def seen_by(mutant: Mutant, outcome: Outcome) -> Violation | None:
@@ -74,13 +74,13 @@ def search_ranges(
     jobs: int = 1,
     first_seed: int = 1,
     on_progress: Callable[[int], None] = lambda tried: None,
-) -> list[Hunt]:
+) -> list[SearchResult]:
     """Run `ranges` searches (at least one), each with its own range of seeds."""
     starts = [first_seed + place * RANGES_APART for place in range(ranges)]
     return [hunt(mutant, range(start, start + seeds_max), jobs, on_progress) for start in starts]
 
 
-def median_seeds(hunts: Sequence[Hunt]) -> float | None:
+def median_seeds(hunts: Sequence[SearchResult]) -> float | None:
     """Return the median number of seeds needed. Failed searches rank highest, and None means that the median is one."""
     needed = [float("inf") if one.caught_at is None else float(one.caught_at) for one in hunts]
     median = statistics.median(needed)

@@ -39,7 +39,7 @@ Evaluate = Callable[[Iterable[SimOptions]], Iterator[Outcome]]
 """Runs candidates in order. It may run ahead, and abandons those runs when the iterator is closed."""
 
 
-class Shrunk(msgspec.Struct, frozen=True):
+class ShrinkResult(msgspec.Struct, frozen=True):
     """The smallest failing run that was found."""
 
     options: SimOptions
@@ -69,7 +69,7 @@ class Shrinker:
         self.on_run: Callable[[], None] = lambda: None
         """Called after each candidate is evaluated."""
 
-    def shrink(self) -> Shrunk:
+    def shrink(self) -> ShrinkResult:
         """Repeat all steps until none shrinks the run."""
         complete = False
         try:
@@ -84,7 +84,7 @@ class Shrinker:
                     break
         except _Exhausted:
             pass
-        return Shrunk(self.options, self.outcome, self.runs, complete)
+        return ShrinkResult(self.options, self.outcome, self.runs, complete)
 
     def _first_failing(self, candidates: Sequence[SimOptions]) -> int:
         """Adopt the first candidate that fails the same check. Returns its index, or -1."""

@@ -42,7 +42,7 @@ from quorate_testing.sim.registers.search import search
 from quorate_testing.sim.storage.dispatcher import Attempt, Request, Result
 
 CHECK: Final = "register"
-KEYS_TOGETHER: Final = 3
+KEYS_PER_TURN: Final = 3
 TURNS_MS: Final = (250, 250, 1_000)
 """Each seed chooses one of these as the time for which the clients use the same keys."""
 OLDER_SHARE: Final = 0.15
@@ -136,7 +136,7 @@ class RegisterClient:
         turn = now_us // 1000 // workload.registers.turn_ms
         if rng.chance(OLDER_SHARE):
             turn -= rng.below(1 + (turn if rng.chance(0.2) else min(turn, OLDER_TURNS)))
-        self._key = b"%d-%d" % (turn, rng.below(KEYS_TOGETHER))
+        self._key = b"%d-%d" % (turn, rng.below(KEYS_PER_TURN))
         self._attempts, self._in_doubt = 1, False
         self._written += 1
         request, operation = self._random_request(self._key, now_us)

@@ -136,7 +136,7 @@ class Judge:
         }
         for name in self._workload.registers.names:  # `check_registers` checks the values of these keys.
             del finals[self._cluster.locate(*name)]
-        left = self._cluster.copies.hints_left()
+        left = self._cluster.copies.hint_counts()
         if left:
             self.violations.append(
                 Violation(Check.CONVERGENCE, f"there are hints after healing (member: hints): {left}")

@@ -133,7 +133,7 @@ class TableSimulation(Phases[TableLoad]):
         self.wait(lambda: not self.load.under_way, "a request is never answered")
         self.wait(lambda: self._changes.settled() and self._is_steady(), "the cluster did not settle")
         self.wait(
-            lambda: not cluster.copies.hints_left() and not cluster.bootstrap(),
+            lambda: not cluster.copies.hint_counts() and not cluster.bootstrap(),
             "hints were not delivered, or stores did not bootstrap",
         )
 
