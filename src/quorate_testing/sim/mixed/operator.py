@@ -114,13 +114,15 @@ class Operator:
 
     def back_up(self, bucket: str) -> Backup:
         """Of a register's copies, only those of the highest ballot count, as in `interface.backups.merged_records`."""
-        serialised = self._cluster.rings.newest.metadata.buckets.properties(bucket.encode()).serialised
+        metadata = self._cluster.rings.newest.metadata
+        serialised = metadata.buckets.properties(bucket.encode()).serialised
+        stored_name = metadata.bucket_epochs.live(bucket.encode())  # A flush leaves the former epoch on the disks.
         self._sources[bucket] = Source.OWN_REGISTERS if serialised else Source.WRITABLE
         copies = [
             (split_storage_key(key)[2], unpack(key, stored)[2])
             for number in self._cluster.present()
             for key, stored in sorted(self._cluster.machines[number].disk.values[Space.DATA].items())
-            if bucket_of_storage_key(key) == bucket.encode()
+            if bucket_of_storage_key(key) == stored_name
         ]
         highest: dict[bytes, Ballot] = {}
         for key, body in copies:
