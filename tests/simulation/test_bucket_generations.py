@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from quorate_testing.sim.base.fault_kinds import HOST_KINDS, KINDS
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.bucket_generations.model import Model, Period, Read, Write
 from quorate_testing.sim.run import run
@@ -15,6 +16,13 @@ from tests.simulation.tiers import tiers
 def test_reads_see_one_version_of_a_bucket_under_faults(seed: int) -> None:
     outcome = run(seed, SimOptions(workload="buckets", seconds=12))
     assert outcome.violations == [] and outcome.operations["get ok"] > 100
+
+
+@pytest.mark.extended
+def test_a_late_reply_to_an_earlier_order_does_not_end_the_live_edition() -> None:
+    """With this seed, a retry of the first round's delete is answered while the second round's swap is undecided."""
+    options = SimOptions(workload="buckets", seconds=6, slow_reads=True, faults=(*KINDS, *HOST_KINDS))
+    assert run(4200284, options).violations == []
 
 
 @pytest.mark.parametrize(

@@ -90,6 +90,7 @@ class BucketSimulation:
         """The edition that a rollback returns to."""
         self._versions: dict[int, int] = {}
         """The newest ring version that each member was seen to use."""
+        self._orders_given = 0
         self._returned_us = math.inf
         """When the last order was reported as done."""
         self._requesting = False
@@ -176,13 +177,16 @@ class BucketSimulation:
     def _order(self, step: BucketEpochStep | None, staged: int) -> None:
         """Make exactly one change to the bucket, and wait until it is decided. A `step` of None deletes the bucket."""
         before, self._returned_us = self._entry(), math.inf
+        self._orders_given += 1
+        order = self._orders_given
 
         def is_decided() -> bool:
             return self._entry().changed > before.changed
 
         def give(node: Node, reply: Reply) -> None:
             def returned(result: Admin | Failure) -> None:
-                if isinstance(result, Admin):
+                # A retry of an earlier order may be answered late. That says nothing about the present one.
+                if isinstance(result, Admin) and order == self._orders_given:
                     self._returned_us = self.loop.now_us
                 reply(result)
 
