@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from quorate_testing.sim.base.fault_kinds import HOST_KINDS
 from quorate_testing.sim.base.options import SimOptions
 
 
@@ -59,6 +60,16 @@ PINNED = (
     Pinned(74_100_085, MIXED, "a context can spare a value that had expired at its read"),
     Pinned(76_000_501, MIXED, "a conversion does not revive increments that expired with a concurrent string"),
     Pinned(77_001_099, MIXED, "a drain can leave the lifetime that an unseen value has got"),
+    Pinned(
+        4_000_229,
+        SimOptions(
+            workload="transactions",
+            seconds=24,
+            slow_reads=True,
+            faults=(*HOST_KINDS, "kill", "membership", "failover", "partition"),
+        ),
+        "the operator converts a bucket back only after all attempts at the first conversion have ended",
+    ),
     Pinned(912_002, SimOptions(), "a redirected hint need not reach a region that is starting to store its bucket"),
     *(
         Pinned(

@@ -83,19 +83,28 @@ class Operator:
         self.order(lambda node, reply: node.raise_feature_level(reply))
 
     def convert(self, name: str, conflicts: str) -> None:
-        """Order the change again if a fault has made the cluster take it back."""
+        """Order the change again if a fault has made the cluster take it back.
+
+        The order is done only when every running node has answered its attempts. An unanswered one may still take
+        effect, and would undo the next conversion.
+        """
         changes = {"conflicts": conflicts, "strict": "default"}
+        unanswered: list[Node] = []
 
         def give(node: Node, reply: Reply) -> None:
+            def answered(result: Admin | Failure) -> None:
+                unanswered.remove(node)
+                if isinstance(result, Failure):
+                    reply(result)
+
             metadata = self._cluster.rings.newest.metadata
             if metadata.ring.transition is not None:
                 return
-            if metadata.buckets.properties(name.encode()).conflicts == conflicts:
+            if metadata.buckets.properties(name.encode()).conflicts != conflicts:
+                unanswered.append(node)
+                node.set_bucket(name.encode(), changes, answered)
+            elif not any(machine.node in unanswered for machine in self._cluster.machines.values()):
                 reply(Admin({}))
-            else:
-                node.set_bucket(
-                    name.encode(), changes, lambda result: None if isinstance(result, Admin) else reply(result)
-                )
 
         self.order(give)
 
