@@ -131,17 +131,21 @@ async def run_trial(options: Options, say: OnProgress = lambda what, cycles: Non
     return report
 
 
-async def _run_in_environment(
-    ground: Environment, folder: Path, options: Options, report: Report, say: OnProgress
-) -> None:
-    network = ground.network
-    cluster = RealCluster(
+def _new_cluster(folder: Path, options: Options, network: Namespaces | None) -> RealCluster:
+    return RealCluster(
         folder,
         options.node_command,
         addresses=network.address if network is not None else None,
         launcher=network.launcher if network is not None else _here,
         workers=2 if options.trial == LOST_HOST else 1,
     )
+
+
+async def _run_in_environment(
+    ground: Environment, folder: Path, options: Options, report: Report, say: OnProgress
+) -> None:
+    network = ground.network
+    cluster = _new_cluster(folder, options, network)
     streams = Streams(options.seed)
     workload = Workload(cluster, streams, options.clients, clocks_are_accurate=options.trial != "clock")
     registers = RegisterLoad(cluster, streams, workload.count)
