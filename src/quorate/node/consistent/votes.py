@@ -64,6 +64,8 @@ class RegisterVotes:
         self._bootstrap = node.bootstrap
         self._decisions = decisions
         self._asked_ms = -RENEWAL_INTERVAL_MS
+        self._is_renewing = False
+        """One proposal at a time: failing ones are slow, and a queue of them would hold up the operator's changes."""
         self._task = node.ports.tasks.add("group-vote-recovery", self._check)
         node.ports.tasks.add("migration", self._finish_migration, 0)
         self._may_be_new = False
@@ -227,11 +229,12 @@ class RegisterVotes:
     def _renew(self, version: int) -> None:
         """Propose a new ring version. If that fails, ask another member to propose it, a different one each time."""
         now_ms = self._ports.clock.monotonic_ms()
-        if now_ms - self._asked_ms < RENEWAL_INTERVAL_MS:
+        if self._is_renewing or now_ms - self._asked_ms < RENEWAL_INTERVAL_MS:
             return
-        self._asked_ms = now_ms
+        self._asked_ms, self._is_renewing = now_ms, True
 
         def decided(failure: Failure | None) -> None:
+            self._is_renewing = False
             others = [member for member in self._view.other_numbers if self._peers.usable(member)]
             if failure is not None and others:
                 self._peers.send(others[self._peers.requests.next_rotation() % len(others)], Renewal(version))

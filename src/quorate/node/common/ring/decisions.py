@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, QuorateError, Unavailable
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.plain_text import shell_word
 from quorate.metadata.contents import ClusterMetadata, Fate, fate_of, following, of_value
 from quorate.metadata.paxos.proposer import (
@@ -185,7 +186,7 @@ class RingDecisions(Component):
                 request.attempts += 1
                 self._retry(request)
             else:
-                self._give_up(request, base, Failure("unavailable", str(error)))
+                self._give_up(request, base, Failure("unavailable", f"{error}{self._if_no_node_votes()}"))
             return
         attempt = self._timed(request)
         self._rings.make_durable(
@@ -342,6 +343,17 @@ class RingDecisions(Component):
                 " over its data and ends. Then add a new node"
             )
         return Failure("unavailable", f"nothing was changed: {text}")
+
+    def _if_no_node_votes(self) -> str:
+        """Return more advice for a rebooted node below level 11, where it may wait for an absent voter forever."""
+        away = self._peers.names([number for number in self._chain.ring.voters if number in self._peers.disconnected])
+        if not away or not self._chain.doubted or self._view.level >= LEVEL_0_12:
+            return ""
+        lost = " ".join(f"--lost {shell_word(name)}" for name in away)
+        return (
+            f". If no node can vote after half a minute, start {', '.join(away)}; if that is impossible, run"
+            f" `quorate force {lost}`"
+        )
 
     def _announce(self) -> None:
         for member in self._view.other_numbers:

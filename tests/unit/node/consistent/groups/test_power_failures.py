@@ -6,7 +6,7 @@ import pytest
 from hiredis import ReplyError
 
 from quorate.base.failure import Failure
-from quorate.interface.store import MembershipChange
+from quorate.interface.store import MembershipChange, Remedy
 from quorate.replica.registers.messages import Accept, GroupMessage
 from tests.planted_bugs import caught
 from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
@@ -133,3 +133,29 @@ def test_each_scenario_notices_its_bug():
         test_a_lost_write_does_not_return_with_the_third_node()
     with caught("a-reboot-hides-a-lost-disk"):
         test_a_voter_that_has_lost_its_disk_keeps_waiting_after_a_reboot()
+
+
+def test_failing_renewals_do_not_hold_up_the_advice_to_the_operator():
+    cluster = GroupCluster()
+    cut_power(cluster, 1, 3)
+    cluster.wipe(2)
+    cluster.come_back(1, 2)
+    cluster.world.run(60_000)
+    replies = []
+    cluster.nodes[1].set_bucket(b"b", {"ttl": "9"}, replies.append)
+    cluster.world.run(30_000)
+    (result,) = replies
+    assert "`quorate force --lost n3`" in result.message
+
+
+def test_rebooted_nodes_at_level_10_advise_a_force_that_works():
+    cluster = GroupCluster(level=10)
+    cut_power(cluster, 3)
+    cluster.world.run(20_000)
+    cut_power(cluster, 1, 2)
+    cluster.come_back(2, 3)
+    cluster.world.run(30_000)
+    refused = cluster.call(lambda reply: cluster.nodes[2].set_bucket(b"b", {"ttl": "9"}, reply))
+    assert "`quorate force --lost n1`" in refused.message
+    cluster.nodes[2].force(["n1"], lambda reply: None, remedy=Remedy(accept_partial_transactions=True))
+    cluster.run_until(lambda: all(cluster.nodes[number].groups.can_vote() for number in (2, 3)), 60_000)
