@@ -7,7 +7,8 @@ survives on another disk:
 - A power cut loses unsynced data. It is always allowed with `fsync`. With `os`, it is allowed only if other disks have
   the acknowledged writes.
 - Wiping a disk, or flipping a bit of a record, is allowed only if other disks have the same data.
-- A `conflicts=none` key needs a majority of its replicas, so only one at a time may lose its votes.
+- A `conflicts=none` key needs a majority of its replicas, so only one at a time may lose its votes. It also needs
+  a majority of the ring's voters.
 - A failing disk loses no synced data, and is always allowed. Losing unsynced data after a failed sync counts as a power
   cut.
 
@@ -21,6 +22,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from quorate.dynamo.versions.record import VersionVector
+from quorate.metadata.contents import voters
+from quorate.metadata.paxos.protocol import majority
 from quorate_testing.sim.base.fault_kinds import BLACKOUT, DISK_ERROR, MEMBERSHIP, PROPERTIES, REBOOT_TWO
 from quorate_testing.sim.base.history import History
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
@@ -132,7 +135,7 @@ class FaultContext:
     def can_lose_disk(self, victim: int) -> bool:
         """True if every acknowledged write would survive the loss of this disk, and the cluster could still decide
         rings."""
-        if self._another_disk_is_wiped(victim):
+        if self._another_disk_is_wiped(victim) or not self._ring_keeps_majority(victim):
             return False
         return self.may_forget(victim) and self.can_lose(
             victim, wiped=True, others_may_lose_unsynced=self.only_synced_data_counts
@@ -151,6 +154,18 @@ class FaultContext:
             cluster.copies.can_lose(self.promised(), worker, True, self.only_synced_data_counts, lost_too=workers)
             for worker in workers
         )
+
+    def _ring_keeps_majority(self, victim: int) -> bool:
+        """False if `conflicts=none` keys are in use, and no majority of the ring's voters would keep its disks' votes.
+
+        Those keys need a new ring version after a lost disk, which only `quorate force` could then make.
+        """
+        cluster, everyone = self.cluster, voters(self.cluster.ring)
+        if not any(self.register_names):
+            return True
+        machines = [cluster.machines[number] for number in everyone if number != victim and number in cluster.machines]
+        lost = [one for one in machines if (one.emptied or one.set_back) and not cluster.remembers(one.number)]
+        return not lost or len(machines) - len(lost) >= majority(everyone)
 
     def _another_disk_is_wiped(self, victim: int) -> bool:
         """True if another node's disk was wiped. After transactions, two lost disks need an operator, even if the nodes

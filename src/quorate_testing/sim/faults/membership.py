@@ -252,7 +252,7 @@ class MembershipChanges:
             for number in leaving if reply.kind != "unknown" else ():
                 if number != self._lost:
                     copies.leaving.pop(number, None)
-            if change.stopped and f"`quorate force --lost {change.node}`" in reply.message:
+            if change.stopped and self._advises_force(reply, change.node):
                 self._force(fault, change)
 
         self._faults.scene.note(
@@ -334,6 +334,15 @@ class MembershipChanges:
                 "leave" if leave else "replace", names[victim], by=by, stopped=True, remedy=remedy
             )
             self._begin(fault, change, "stopped", victim)
+
+    def _advises_force(self, refusal: Failure, lost: str) -> bool:
+        """True if `refusal` advises forcing out `lost`, and the condition of that advice holds."""
+        cluster = self._cluster
+        if "If no node can vote" in refusal.message and (
+            self._running or any(map(cluster.remembers, cluster.awaited()))
+        ):
+            return False
+        return f"`quorate force --lost {lost}`" in refusal.message
 
     def _force(self, fault: FaultInstance, change: MembershipChange) -> None:
         """Follow a refusal's advice. After a blackout, too few members may be able to vote without the lost one."""
