@@ -21,7 +21,10 @@ _READ_BYTES = 64 * KIB
 
 
 async def ask(address: str, password: str, *arguments: str, timeout_s: float = 10.0) -> Any:
-    """Send a command to the node at `address` ("host:port"), and return its JSON reply. Raises `Unavailable`."""
+    """Send a command to the node at `address` ("host:port"). Return its JSON reply, or None for a plain `OK`.
+
+    Raises `Unavailable`.
+    """
     try:
         async with asyncio.timeout(timeout_s):
             return await _ask(address, password, arguments)
@@ -36,7 +39,8 @@ async def _ask(address: str, password: str, arguments: tuple[str, ...]) -> Any:
     try:
         if password:
             await _command(reader, writer, "AUTH", password)
-        return json.loads(await _command(reader, writer, *arguments))
+        reply = await _command(reader, writer, *arguments)
+        return None if reply == b"OK" else json.loads(reply)
     finally:
         writer.close()
         with suppress(OSError):

@@ -191,11 +191,7 @@ async def _run_in_environment(
 async def _transactions(ground: Environment, folder: Path, options: Options, report: Report, say: OnProgress) -> None:
     network = ground.network
     assert network is not None
-
-    def new_cluster(path: Path) -> RealCluster:
-        return RealCluster(path, options.node_command, network.address, network.launcher)
-
-    trial = TransactionTrial(folder, new_cluster, options.seed, options.clients)
+    trial = TransactionTrial(folder, lambda path: _new_cluster(path, options, network), options.seed, options.clients)
     try:
         await trial.run(network, options.cycles, lambda what: say(what, trial.cycles))
     finally:
