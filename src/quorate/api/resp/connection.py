@@ -3,8 +3,9 @@
 Commands run concurrently, unless `pipeline` orders them. There is no task per connection or command.
 
 A connection bounds its unanswered commands, its requests in flight, and the bytes of its values and unread replies. At
-any of these bounds it stops parsing and reading, so TCP slows the client down. It never drops a command. While a
-blocking pop waits, the connection buffers a bounded amount of input, in order to notice a disconnect.
+any of these bounds it stops parsing and reading, so TCP slows the client down. It never drops a command. In two
+cases it still buffers a bounded amount of input: while a blocking pop waits, in order to notice a disconnect, and while
+replies are unread, because many clients send a whole pipeline before they read.
 
 A connection has no timer. The listener calls `overdue` periodically.
 """
@@ -189,6 +190,7 @@ class RespConnection(Client):
     def pause_writing(self) -> None:
         self._writing_paused_since_ms = self.server.now_ms
         self.sequence.set_paused(True)
+        self._adjust_socket()
 
     def resume_writing(self) -> None:
         self._writing_paused_since_ms = None
@@ -899,14 +901,15 @@ class RespConnection(Client):
         """Return the size of the replies that wait in the transport's buffer."""
         return 0 if self._transport is None else self._transport.get_write_buffer_size()
 
+    def _memory_bytes(self) -> int:
+        size = self.held_bytes + self._parser.held_bytes + len(self._read_ahead) + self._unread_bytes()
+        return size if self.transaction is None else size + self.transaction.held_bytes
+
     def count_memory(self) -> None:
         """Register this connection's memory with the node. If there is no room for it, the connection must free it."""
         if self._transport is None or self._closing:
             return
-        size = self.held_bytes + self._parser.held_bytes + len(self._read_ahead) + self._unread_bytes()
-        if self.transaction is not None:
-            size += self.transaction.held_bytes
-        memory = self.server.memory
+        size, memory = self._memory_bytes(), self.server.memory
         if self.held_bytes > 2 * memory.share_bytes:
             self.slow_down()  # The values are larger than expected, so read fewer at a time.
         fits = memory.hold(self, size)
@@ -957,13 +960,19 @@ class RespConnection(Client):
         watches = bool(self.blocked) and not (self._closing or self._input_ended or self.backlogged)
         if self.blocked and not watches:
             self._wake_blocked()
-        pause = self._reading_paused and not watches
+        pause = self._reading_paused and not watches and not self._lets_client_finish_sending()
         if pause != self._socket_paused and self._transport is not None:
             self._socket_paused = pause
             if pause:
                 self._transport.pause_reading()
             else:
                 self._transport.resume_reading()
+
+    def _lets_client_finish_sending(self) -> bool:
+        """True if the client may be stuck in a send, and there is room for its input. It will read only afterwards."""
+        if not self.writing_paused or not self.authenticated or self.blocked or self._closing or self._input_ended:
+            return False
+        return self._memory_bytes() < self.server.memory.share_bytes
 
     def _close_now(self) -> None:
         self._closing = True

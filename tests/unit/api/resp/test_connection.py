@@ -66,16 +66,31 @@ def test_values_on_their_way_in_are_bounded_in_bytes() -> None:
     assert session.connection.held_bytes == 0
 
 
-def test_a_client_that_does_not_read_is_not_read_from() -> None:
+def test_a_client_may_send_its_whole_pipeline_before_it_reads() -> None:
     session = Session()
     session.connection.pause_writing()
-    session.receive(command("PING") * 3)
-    assert not session.transport.reading
+    for _ in range(3):
+        session.receive(command("PING"))
+        assert session.transport.reading
     assert session.replies() == []
     session.connection.resume_writing()
     session.scheduler.run()
     assert session.transport.reading
     assert session.replies() == [b"PONG"] * 3
+
+
+def test_a_client_that_does_not_read_is_read_from_only_up_to_its_share_of_memory() -> None:
+    session = Session(memory=ClientMemory(FakeClock(), connection_bytes_max=limits.MIB))
+    session.connection.pause_writing()
+    text, sent = b"x" * 100_000, 0
+    while session.transport.reading and sent < 20:
+        session.receive(command("ECHO", text))
+        sent += 1
+    assert sent == 11
+    session.connection.resume_writing()
+    session.scheduler.run()
+    assert session.transport.reading
+    assert session.replies() == [text] * sent
 
 
 def test_a_client_that_never_reads_is_closed() -> None:
