@@ -103,7 +103,7 @@ _CONNECTIONS: Final = (
     ("Slowest transfer", f"{_size(limits.COMMAND_PROGRESS_BYTES_MIN)} in {_time(limits.COMMAND_TIMEOUT_MS)}",
      "The node closes slower connections."),
     ("Requests and replies of one connection", _size(limits.CLIENT_HELD_BYTES_MAX),
-     "The node stops reading until it has answered some."),
+     "The node stops reading until the client has read some replies. Split larger pipelines."),
     ("Requests and replies of all clients", _size(limits.CLIENTS_HELD_BYTES_MAX),
      f"Connections with up to {_size(limits.CLIENT_UNCOUNTED_BYTES)} are always served. A larger request displaces one "
      f"that has stalled for {_time(limits.CLIENT_STALLED_MS)}, or fails with `OVERLOADED` (HTTP: 503)."),
