@@ -83,5 +83,5 @@ def test_a_pickled_error_is_complete_but_cannot_retry() -> None:
         error = asyncio.run(main(cluster))
     copy = pickle.loads(pickle.dumps(error))
     assert str(copy) == str(error)
-    with pytest.raises(CallerError, match="read"):
+    with pytest.raises(CallerError, match="cannot be retried"):
         copy.retry()

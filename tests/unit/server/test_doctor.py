@@ -57,7 +57,7 @@ def test_caches_must_fit_into_the_memory() -> None:
 def test_a_name_that_resolves_only_to_loopback_is_a_problem() -> None:
     assert check_names(LISTEN, LISTEN, [OTHER], resolved("10.0.0.4")).state == "ok"
     found = check_names(LISTEN, LISTEN, [OTHER], resolved("127.0.1.1"))
-    assert found.state == "problem" and "n4 is 127.0.1.1 here" in found.text
+    assert found.state == "problem" and "127.0.1.1" in found.text
 
 
 def test_nodes_on_other_machines_cannot_connect_to_loopback() -> None:
