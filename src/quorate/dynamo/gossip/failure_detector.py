@@ -111,7 +111,9 @@ class FailureDetector:
         """The connected peers that are suspected. Empty in a healthy cluster."""
 
     def on_connected(self, peer: int, now_ms: float) -> None:
-        """Note a new connection to `peer`, and discard all earlier observations of it."""
+        """Note a connection to `peer`. If it is a new one, discard all earlier observations of the peer."""
+        if self._of(peer, now_ms).connected:
+            return  # Without its earlier round trips, a slow peer would look like a distant one.
         state = self._peers[peer] = _Peer(now_ms)
         state.connected = True
         state.reason = ""

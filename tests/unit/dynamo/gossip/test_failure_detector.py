@@ -238,3 +238,15 @@ def test_the_timer_wheel_reports_a_stall_before_it_fires_reminders() -> None:
     ports.pause(until_us=5_000_000)
     world.run(5_000)
     assert happened == ["stall until 5000", "reminded"]
+
+
+def test_a_slow_peer_does_not_become_a_distant_one_when_it_is_introduced_again() -> None:
+    detector = FailureDetector()
+    for peer in (2, 3, 4):
+        detector.on_connected(peer, 0.0)
+        detector.on_answer(peer, 2.0)
+    detector.on_connected(2, 100.0)
+    for _ in range(50):
+        detector.on_answer(2, 200.0)
+    detector.tick(200.0)
+    assert list(detector.slow) == [2] and not detector.distant
