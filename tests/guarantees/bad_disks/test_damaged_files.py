@@ -175,7 +175,7 @@ def contents(store: Path) -> tuple[dict[bytes, bytes], bool]:
             for sibling in decode_record(body).siblings:
                 assert any(key.endswith(name.encode()) and sibling.value in WRITTEN[name] for name in WRITTEN), key
         for key, stored in engine.scan(Space.META, b"", END):
-            assert opened(stored) is not None, key
+            assert opened(stored) is not None or opened(stored, key) is not None, key
         found = {bytes([space]) + key: stored for space in Space for key, stored in engine.scan(space, b"", END)}
         return found, engine.report.may_have_lost_writes
     finally:
