@@ -286,7 +286,7 @@ def test_an_answer_that_does_not_fit_the_question_ends_the_exchange(covered: byt
     keys = 10 * EXCHANGE_KEYS_MAX if covered == b"\xff" else 40
     cluster, _ = with_answers(lambda cluster, reply: msgspec.structs.replace(reply, covered=covered), keys)
     assert exchange(cluster, 1, 2).ended_because == "the peer answered beyond what it was asked"
-    assert len(sent(cluster, LeafKeys)) == 1
+    assert len(sent(cluster, LeafKeys, ChosenKeys)) == 1
 
 
 def test_an_answer_with_an_unknown_status_ends_the_exchange() -> None:

@@ -205,19 +205,25 @@ def test_a_member_that_was_forced_out_does_not_bring_back_a_lost_proposal(confli
 @pytest.mark.slow
 @pytest.mark.parametrize("conflicts", ["lww", "siblings"])
 def test_another_region_has_the_writes_that_were_decided_during_the_change(conflicts: str) -> None:
-    cluster = started(6, "none", regions=("eu", "us"))
+    cluster = started(6, "none", regions=("eu", "us"), anti_entropy=True)
     cluster.put(1, b"other", b"v")
     cluster.put(1, b"k", b"v")
     cluster.stalled = True
     cluster.begin_change(1, conflicts)
     cluster.world.run(100)
     cluster.stalled = False
+    possible = {b"v"}  # The last acknowledged write, and later ones whose outcome is unknown.
     while cluster.mode(1) == "none":
         written = b"%d" % cluster.world.now_ms
-        done = isinstance(cluster.put(1, b"k", written), PutResult)
+        possible = {written} if isinstance(cluster.put(1, b"k", written), PutResult) else possible | {written}
     cluster.world.run(100)
-    assert not done or {cluster.shown(node, b"k") for node in cluster.nodes} == {written}
-    assert len({cluster.shown(node, b"k") for node in cluster.nodes}) == 1
+
+    def shown():
+        return {cluster.shown(node, b"k") for node in cluster.nodes}
+
+    assert shown() <= possible
+    cluster.run_until(lambda: len(shown()) == 1, "the regions agree", step_ms=1_000)
+    assert shown() <= possible
 
 
 class Writer:
