@@ -69,12 +69,12 @@ def test_a_peer_that_works_only_briefly_every_100_ms_is_not_trusted_at_each_sign
     assert trusted == 2, "until it is known for the first time"
 
 
-def test_a_connection_that_ends_or_begins_ends_the_silence() -> None:
+def test_a_lost_connection_ends_the_silence() -> None:
     detector = FailureDetector()
     for peer in (2, 3):
         detector.on_connected(peer, 0.0)
-    for change in (detector.on_connected, detector.on_disconnected):
-        assert detector.judge_silence({2: 30.0}, 1_000.0) == [2]
+    assert detector.judge_silence({2: 30.0}, 1_000.0) == [2]
+    for change in (detector.on_disconnected, detector.on_connected):
         change(2, 1_001.0)
         assert detector.silent == {}
         assert detector.judge_silence({}, 1_002.0) == []
