@@ -72,7 +72,7 @@ def ask(node: Cluster, method: str, key: str, value: bytes | None = None, **head
     return found
 
 
-def test_a_string_keeps_its_lifetime_and_content_type(page: Page, node: Cluster, client: Any) -> None:
+def test_editing_a_string_keeps_its_ttl_and_content_type(page: Page, node: Cluster, client: Any) -> None:
     ask(node, "PUT", "alice", b'{"milk": 1}', Content_Type="application/json")
     client.expire("carts:alice", HOUR_S)
     expiry = client.pexpiretime("carts:alice")
@@ -87,7 +87,7 @@ def test_a_string_keeps_its_lifetime_and_content_type(page: Page, node: Cluster,
     page.check_conduct(BUSY)
 
 
-def test_each_collection_is_edited_and_keeps_its_lifetime(page: Page, client: Any) -> None:
+def test_editing_a_collection_keeps_its_ttl(page: Page, client: Any) -> None:
     client.hset("ordered:hash", mapping={"a": "1", "b": "2"})
     client.sadd("ordered:set", "a", "b")
     client.zadd("ordered:scores", {"a": 1, "b": 2})
@@ -118,7 +118,7 @@ def test_each_collection_is_edited_and_keeps_its_lifetime(page: Page, client: An
     assert client.pfcount("ordered:visitors") == 2
 
 
-def test_an_edit_never_undoes_what_happened_after_the_key_was_shown(page: Page, client: Any) -> None:
+def test_an_edit_never_overwrites_a_change_made_after_the_key_was_shown(page: Page, client: Any) -> None:
     def is_refused(button: str) -> bool:
         page.click(button)
         page.until(lambda: page.text("entry-result"), "the edit has ended")
@@ -151,7 +151,7 @@ def test_siblings_are_merged_and_a_delete_is_confirmed(page: Page, node: Cluster
 
 
 @pytest.mark.parametrize("value", [b"\xff\x00\xfe", b"one\r\ntwo\r\n", b"one\rtwo\n"])
-def test_a_sibling_is_kept_byte_for_byte(page: Page, node: Cluster, value: bytes) -> None:
+def test_keeping_a_sibling_stores_its_exact_bytes(page: Page, node: Cluster, value: bytes) -> None:
     for one in (value, b"text"):
         ask(node, "PUT", value.hex(), one, Quorate_Context="")
     page.open_key("carts", value.hex())
@@ -159,7 +159,7 @@ def test_a_sibling_is_kept_byte_for_byte(page: Page, node: Cluster, value: bytes
     assert ask(node, "GET", value.hex())[0] == value
 
 
-def test_markup_stays_text_in_the_browser_and_among_hot_large_and_slow(page: Page, client: Any) -> None:
+def test_markup_is_shown_as_text_in_the_key_browser_and_the_key_reports(page: Page, client: Any) -> None:
     client.config_set("slowlog-log-slower-than", 0)
     client.set(f"<b>:{MARKUP}", MARKUP * 2_000)
     client.config_set("slowlog-log-slower-than", -1)
@@ -175,7 +175,7 @@ def test_markup_stays_text_in_the_browser_and_among_hot_large_and_slow(page: Pag
     page.check_conduct(BUSY)
 
 
-def test_a_key_is_created(page: Page, client: Any) -> None:
+def test_a_key_can_be_created_in_the_console(page: Page, client: Any) -> None:
     page.open("data/notes")
     page.click("key-new")
     page.fill("new-key", "..")
@@ -289,7 +289,9 @@ def test_the_command_line_works_like_redis_cli(page: Page, client: Any) -> None:
     page.check_conduct((*BUSY, "status of 400"))
 
 
-def test_a_reader_is_offered_no_edit_and_cannot_write_by_command(page: Page, make_cluster: MakeCluster) -> None:
+def test_a_read_only_user_gets_no_edit_controls_and_cannot_run_write_commands(
+    page: Page, make_cluster: MakeCluster
+) -> None:
     cluster = make_cluster(1, password="sesame", patient=True)
     password = cluster.document("user", "set", "ann", "--read", "carts", "--password", "sesame")["password"]
     cluster.output("put", "carts", "alice", "milk", "--password", "sesame")
@@ -322,7 +324,7 @@ def test_every_bucket_is_listed_with_its_kind_and_size(page: Page, client: Any) 
     page.until(lambda: len(page.all("#new-type option:disabled")) == 2, "lists and streams are not offered")
 
 
-def test_a_change_is_described_in_words_and_aborted_only_while_it_can_be(page: Page) -> None:
+def test_a_membership_change_is_described_and_offers_abort_only_while_that_is_possible(page: Page) -> None:
     draw = """const [stage, done] = arguments;
         import("./membership.js").then(({ drawTransfer }) => {
           drawTransfer({ plan: "1f", stage, joining: ["n4"] });
@@ -408,7 +410,7 @@ def test_items_are_created_queried_and_deleted_and_a_stale_edit_is_refused(page:
     page.check_conduct((*BUSY, "status of 400"))
 
 
-def test_a_bucket_is_changed(page: Page, node: Cluster) -> None:
+def test_bucket_properties_can_be_changed_in_the_console(page: Page, node: Cluster) -> None:
     page.open("buckets")
     page.until(lambda: page.text("bucket-defaults"), "the list has taken its place")
     page.fill("bucket-name", "sessions")

@@ -88,14 +88,14 @@ def contents(engine: Engine, space: Space = Space.DATA) -> list[tuple[bytes, byt
     return list(engine.scan(space, b"", END))
 
 
-def test_a_new_engine_is_fresh_clean_and_empty(lab: Lab) -> None:
+def test_a_new_engine_is_empty_and_reports_a_clean_start(lab: Lab) -> None:
     engine = lab.open()
     assert (engine.report.fresh, engine.report.clean, engine.report.may_have_lost_writes) == (True, True, False)
     assert engine.get(Space.DATA, b"k") is None
     assert [contents(engine, space) for space in Space] == [[], [], []]
 
 
-def test_put_overwrite_and_delete(lab: Lab) -> None:
+def test_a_key_can_be_put_overwritten_and_deleted(lab: Lab) -> None:
     engine = lab.open()
     engine.write([(Space.DATA, b"k", b"1")])
     assert engine.get(Space.DATA, b"k") == b"1"
@@ -113,7 +113,7 @@ def test_many_keys_are_read_in_the_order_given(lab: Lab) -> None:
     assert engine.get_many(Space.DATA, []) == []
 
 
-def test_values_are_any_bytes(lab: Lab) -> None:
+def test_values_can_contain_any_bytes(lab: Lab) -> None:
     engine = lab.open()
     values = {b"empty": b"", b"zeros": bytes(100), b"\x00": b"\xff", b"large": b"x" * 3_000_000}
     engine.write([(Space.DATA, key, value) for key, value in values.items()])
@@ -128,7 +128,7 @@ def test_operations_of_one_batch_apply_in_order(lab: Lab) -> None:
     assert contents(engine) == [(b"k", b"3")]
 
 
-def test_spaces_are_separate_and_a_batch_spans_them(lab: Lab) -> None:
+def test_key_spaces_are_separate_but_one_batch_can_write_to_several(lab: Lab) -> None:
     engine = lab.open()
     engine.write([(space, b"k", space.name.encode()) for space in Space])
     assert [engine.get(space, b"k") for space in Space] == [b"DATA", b"META", b"HINTS"]
@@ -206,7 +206,7 @@ def test_sync_callbacks_run_later_on_the_loop_and_in_order(lab: Lab) -> None:
     assert answers == [(number, None, threading.get_ident()) for number in range(100)]
 
 
-def test_free_fraction_is_between_0_and_1(lab: Lab) -> None:
+def test_the_free_disk_fraction_is_between_0_and_1(lab: Lab) -> None:
     engine = lab.open()
     assert 0.0 <= engine.free_fraction() <= 1.0
 
@@ -230,7 +230,7 @@ def test_a_closed_engine_refuses_everything(lab: Lab) -> None:
             refused()
 
 
-def test_reopening_after_a_close_finds_everything(lasting_lab: Lab) -> None:
+def test_all_data_is_found_after_closing_and_reopening(lasting_lab: Lab) -> None:
     engine = lasting_lab.open()
     engine.write([(space, b"k%d" % number, b"v") for space in Space for number in range(100)])
     engine.write([(Space.HINTS, b"k%d" % number, None) for number in range(100)])

@@ -219,7 +219,7 @@ def test_a_handler_may_send_from_its_connection_callback(network: Network) -> No
     assert received(network, 2) == [(1, reply(5))]
 
 
-def test_a_received_message_reports_its_age(network: Network) -> None:
+def test_a_received_message_reports_how_long_it_was_in_transit(network: Network) -> None:
     transports = connect(network, 1, 2)
     for number in range(10):
         transports[2].send(1, reply(number))

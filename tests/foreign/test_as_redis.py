@@ -57,31 +57,31 @@ def run(*command: str | Path, folder: Path = PROGRAMS) -> None:
 @pytest.mark.parametrize(
     ("program", "packages"), [("bull.mjs", "bull@4.16.5"), ("socket_io.mjs", SOCKET_IO)], ids=["bull", "socket_io"]
 )
-def test_node_js(ports: list[str], program: str, packages: str) -> None:
+def test_node_js_libraries_work_with_as_redis(ports: list[str], program: str, packages: str) -> None:
     # Node.js looks for modules beside the program.
     run("node", shutil.copy(PROGRAMS / program, installed(packages, for_node=True)), *ports)
 
 
-def test_langchain(ports: list[str]) -> None:
+def test_langchain_works_with_as_redis(ports: list[str]) -> None:
     run(installed(LANGCHAIN, for_node=False) / "bin" / "python", "-I", "langchain_store.py", *ports)
 
 
-def test_the_cache_of_redis_py(ports: list[str]) -> None:
+def test_the_client_side_cache_of_redis_py_works(ports: list[str]) -> None:
     run(installed("redis==8.2.1", for_node=False) / "bin" / "python", "-I", "redis_py_cache.py", *ports)
 
 
 @pytest.mark.needs("mvn", "java")
-def test_the_listeners_of_redisson(ports: list[str]) -> None:
+def test_redisson_listeners_receive_their_events(ports: list[str]) -> None:
     run(*java_command(PROGRAMS.with_name("queues")), "MapCache.java", *ports)
 
 
 @pytest.mark.needs("go")
-def test_rueidis(ports: list[str]) -> None:
+def test_rueidis_works_with_as_redis(ports: list[str]) -> None:
     run("go", "run", ".", *ports, folder=PROGRAMS / "rueidis")
 
 
 @pytest.mark.needs("mvn", "java")
-def test_spring_session(ports: list[str], tmp_path: Path) -> None:
+def test_spring_session_works_with_as_redis(ports: list[str], tmp_path: Path) -> None:
     folder, libraries = PROGRAMS / "spring", tmp_path / "classpath"
     run("mvn", "-q", "-B", "dependency:build-classpath", f"-Dmdep.outputFile={libraries}", folder=folder)
     # Spring reads the class files of a configuration, so the program cannot run from its source.

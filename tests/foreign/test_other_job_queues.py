@@ -14,15 +14,15 @@ pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 
 
 @pytest.mark.needs("npm")
-def test_bullmq(tmp_path: Path) -> None:
+def test_bullmq_runs_every_job(tmp_path: Path) -> None:
     check(tmp_path, bullmq_command(), "bull:jobs:wait")
 
 
 @pytest.mark.needs("sidekiq")
-def test_sidekiq(tmp_path: Path) -> None:
+def test_sidekiq_runs_every_job(tmp_path: Path) -> None:
     check(tmp_path, ["ruby", PROGRAMS / "sidekiq_jobs.rb"], "queue:default")
 
 
 @pytest.mark.needs("mvn", "java")
-def test_redisson(tmp_path: Path) -> None:
+def test_redisson_runs_every_job(tmp_path: Path) -> None:
     check(tmp_path, [*java_command(PROGRAMS), PROGRAMS / "RedissonJobs.java"], "lock")

@@ -92,7 +92,7 @@ def restart(cluster: Cluster, node: int) -> None:
 
 
 @pytest.mark.parametrize(("command", "workers"), CASES)
-def test_a_client_survives_its_node(
+def test_a_sentinel_client_continues_after_its_node_is_killed(
     cluster: Cluster, tmp_path: Path, command: Callable[[], Command], workers: int
 ) -> None:
     with closing(JobQueue(command(), [0] * workers, tmp_path)) as application, ThreadPoolExecutor() as pool:

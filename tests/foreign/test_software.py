@@ -62,7 +62,9 @@ def port(conflicts: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[s
 
 
 @pytest.mark.parametrize(("software", "test"), CASES)
-def test_software(conflicts: str, port: str, software: Software, test: str) -> None:
+def test_each_library_passes_its_checks_or_gets_the_documented_error(
+    conflicts: str, port: str, software: Software, test: str
+) -> None:
     done = run(software, test, port)
     refusal = software.refused.get(test)
     if refusal in WITHOUT_CONFLICTS and conflicts == "none":
@@ -75,7 +77,7 @@ def test_software(conflicts: str, port: str, software: Software, test: str) -> N
         pytest.xfail(refusal)
 
 
-def test_the_django_settings_of_the_manual(make_cluster: MakeCluster) -> None:
+def test_the_django_settings_from_the_manual_work(make_cluster: MakeCluster) -> None:
     """With the page's buckets and user, the cache and sessions work, and clearing the cache spares the sessions."""
     page = (HERE.parents[1] / "docs" / "recipes" / "sessions-and-cache.md").read_text(encoding="utf-8")
     section = page.partition("\n## Django\n")[2].partition("\n## ")[0]

@@ -50,7 +50,9 @@ def is_refused(reply: object) -> bool:
         ("ZADD b:k 1 {}", "ZREM b:k {}", "ZCARD b:k"),
     ],
 )
-def test_a_side_without_replicas_removes_only_what_it_has_added(conflicts, add, remove, count) -> None:
+def test_the_side_of_a_partition_without_replicas_can_remove_only_its_own_additions(
+    conflicts, add, remove, count
+) -> None:
     cluster = Split(5, conflicts)
     cluster.do(1, add.format("milk"))
     cluster.split(0)
@@ -134,7 +136,7 @@ def _beside_a_write_with_a_context(cluster: Split, context: Context | None) -> N
 
 @pytest.mark.every_case
 @pytest.mark.parametrize(("context", "left"), [(None, []), (EMPTY_CONTEXT, [b"old"])], ids=["blind", "context"])
-def test_only_a_put_without_a_context_expires_its_siblings_with_it(context: Context | None, left) -> None:
+def test_only_a_put_without_a_context_applies_its_ttl_to_its_siblings(context: Context | None, left) -> None:
     cluster = Split(5, "siblings", options=OPTIONS)
     _beside_a_write_with_a_context(cluster, context)
     cluster.world.run(3_000)
@@ -156,7 +158,7 @@ def test_persist_keeps_the_siblings_of_a_put_that_reached_no_replica() -> None:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("is_new", [False, True])
 @pytest.mark.parametrize(("replicas", "write"), [(1, "SET b:k v"), *product((0, 1), ("HSET b:k eggs 6", "INCR b:k"))])
-def test_either_node_of_the_small_side_sets_a_ttl(replicas: int, is_new: bool, write: str) -> None:
+def test_either_node_on_the_minority_side_of_a_partition_can_set_a_ttl(replicas: int, is_new: bool, write: str) -> None:
     cluster = Split(5, "siblings")
     if not is_new:
         cluster.do(1, write)

@@ -128,7 +128,7 @@ def test_a_node_whose_links_return_is_not_ready_with_only_some_of_them() -> None
     assert cluster.nodes[AWAY].lacking() == ""
 
 
-def test_batched_reads_and_feeds_wait_too() -> None:
+def test_batched_reads_and_feeds_wait_for_replicas_that_catch_up() -> None:
     cluster = Returning()
     cluster.leave()
     cluster.come_back_slowly(400)
@@ -156,7 +156,7 @@ def test_a_request_that_has_waited_sees_the_write_that_was_in_flight(command: tu
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("line", ["GET @", "HDEL @ f", "SCAN 0 MATCH b:*", "KV.QUERY b n", "KV.CHANGES b"])
-def test_the_wait_ends_with_the_time_limit_and_blames_no_node_that_is_up(line: str) -> None:
+def test_a_wait_for_catch_up_times_out_without_blaming_a_running_node(line: str) -> None:
     cluster = Returning()
     cluster.leave()
     cluster.come_back_slowly(4_000)

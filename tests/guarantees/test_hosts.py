@@ -40,7 +40,7 @@ def test_a_batched_write_does_not_fall_back_to_its_own_host():
 
 
 @pytest.mark.parametrize(("hosts", "suffices"), [("abca", False), ("abcd", True), ("aaaa", True)])
-def test_a_moving_partition_borrows_only_from_another_host(hosts, suffices):
+def test_a_moving_partition_uses_fallbacks_only_from_another_host(hosts, suffices):
     tally = JointPutTally((2, 2), [(1, 2, 3), (4, 2, 3)], {1: 1, 4: 4}, [2, 3], dict(enumerate(hosts, 1)))
     assert tally.suffice([1, 4]) == suffices
 
@@ -49,7 +49,7 @@ def test_a_moving_partition_borrows_only_from_another_host(hosts, suffices):
     ("size", "level", "missing", "is_covered"),
     [(6, 11, (1, 2), True), (6, 11, (2, 3), False), (6, 10, (1, 2), False), (4, 11, (1, 2), False)],
 )
-def test_a_backup_may_lack_one_host(size, level, missing, is_covered):
+def test_a_backup_succeeds_with_one_host_missing(size, level, missing, is_covered):
     cluster = small_cluster.SmallCluster(size=size, level=level)
     copies = {number: [] for number in cluster.nodes if number not in missing}
     assert (uncovered_partitions(cluster.nodes[1].view.metadata, copies) == 0) == is_covered
@@ -57,6 +57,6 @@ def test_a_backup_may_lack_one_host(size, level, missing, is_covered):
 
 @pytest.mark.sources
 @pytest.mark.extended
-def test_a_host_that_counts_twice_is_caught():
+def test_a_quorum_that_counts_one_host_twice_is_caught():
     with caught("a-host-counts-twice"):
         test_a_batched_write_does_not_fall_back_to_its_own_host()

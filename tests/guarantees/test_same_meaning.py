@@ -42,7 +42,7 @@ TRANSCRIPT = [
         ("none", "EVAL return(redis.pcall(unpack(ARGV))) 1 @ {}"),
     ],
 )
-def test_commands_get_the_same_replies_in_every_form(conflicts: str, form: str) -> None:
+def test_commands_get_the_same_replies_however_they_are_sent(conflicts: str, form: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     for line, expected in TRANSCRIPT:
         session = session_at(cluster, cluster.fallback)

@@ -263,7 +263,7 @@ def test_the_search_for_unused_pages_takes_a_small_share_of_a_slow_disk():
 
 
 @pytest.mark.parametrize("bucket", BUCKETS)
-def test_a_hot_key_passes_cold_ones_which_keep_their_order(bucket):
+def test_a_read_of_a_cached_key_overtakes_disk_reads_which_keep_their_order(bucket):
     cluster = PagedCluster(bucket)
     empty_caches(cluster, set(), read_ms=100)
     cluster.call(1, "SET b:{k}hot 1; wait 500; PING")
@@ -275,7 +275,7 @@ def test_a_hot_key_passes_cold_ones_which_keep_their_order(bucket):
     assert cluster.call(1, "wait 1000; GET b:{k}cold") == b"".join(b"%d" % number for number in range(20))
 
 
-def test_requests_get_overloaded_if_too_many_wait_or_the_disk_hangs():
+def test_requests_are_refused_as_overloaded_if_too_many_wait_or_the_disk_hangs():
     cluster, replies = MembershipCluster(1), []
     empty_caches(cluster, set(), read_ms=100 * COLD_WAIT_MS_MAX)
     for number in range(COLD_REQUESTS_MAX + 3):

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.extended
 SCRIPT = "return redis.call('RPOPLPUSH', KEYS[1], KEYS[2])"
 
 
-def test_a_pop_closes_its_connection_after_the_earlier_replies():
+def test_a_stopping_node_closes_the_connection_of_a_pop_after_the_earlier_replies():
     clients = Clients(3)
     other = clients.client(1)
     other.call("LPUSH", "b:jobs", "job")
@@ -33,7 +33,7 @@ def test_a_pop_closes_its_connection_after_the_earlier_replies():
         assert other.call("LLEN", "b:jobs") == 1
 
 
-def test_a_waiting_worker_gets_no_job():
+def test_a_stopping_node_gives_no_job_to_a_waiting_worker():
     clients = Clients(3)
     worker, other = clients.client(2), clients.client(1)
     worker.connection.data_received(command("BRPOP", "b:jobs", 0))
@@ -45,7 +45,7 @@ def test_a_waiting_worker_gets_no_job():
 
 
 @pytest.mark.parametrize("node", [1, 2])
-def test_a_new_blocking_pop_waits_so_that_its_worker_can_finish_its_jobs(node):
+def test_a_stopping_node_holds_a_new_blocking_pop_so_that_its_worker_can_finish_its_jobs(node):
     clients = Clients(3)
     worker, other = clients.client(node), clients.client(3)
     other.call("LPUSH", "b:jobs", "job")
@@ -66,9 +66,9 @@ def test_a_transaction_that_was_queued_before_the_stop_runs_whole():
 
 
 @pytest.mark.sources
-def test_it_is_noticed_if_a_stopping_node_pops():
+def test_a_stopping_node_that_still_pops_is_caught():
     with caught("a-stopping-node-pops"):
-        test_a_pop_closes_its_connection_after_the_earlier_replies()
+        test_a_stopping_node_closes_the_connection_of_a_pop_after_the_earlier_replies()
 
 
 def test_the_next_node_may_stop_although_a_cached_dns_name_has_hidden_a_peer(monkeypatch):
@@ -89,6 +89,6 @@ def test_the_next_node_may_stop_although_a_cached_dns_name_has_hidden_a_peer(mon
 
 
 @pytest.mark.sources
-def test_it_is_noticed_if_a_node_does_not_outwait_dns(monkeypatch):
+def test_a_node_that_stops_before_dns_caches_expire_is_caught(monkeypatch):
     with caught("a-node-does-not-outwait-dns"):
         test_the_next_node_may_stop_although_a_cached_dns_name_has_hidden_a_peer(monkeypatch)

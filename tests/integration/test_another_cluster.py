@@ -37,7 +37,7 @@ async def refused(client: Any, ours: str, theirs: str) -> None:
             await bucket.put(f"k{number}", number, timeout_ms=REFUSED_MS)
 
 
-def test_a_client_never_writes_into_the_cluster_that_took_the_ports(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_client_never_writes_to_another_cluster_that_took_over_its_ports(cluster: Cluster, tmp_path: Path) -> None:
     ours = cluster.plan.cluster.ring.cluster_id
 
     async def main() -> None:

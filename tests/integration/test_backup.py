@@ -65,7 +65,7 @@ def backup(cluster: Cluster, folder: Path, *options: str) -> tuple[int, dict[str
 
 
 @pytest.mark.parametrize("nodes", [1, pytest.param(5, marks=pytest.mark.slow)])
-def test_everything_comes_back_in_a_cluster_of_another_size(
+def test_a_backup_restores_all_data_into_a_cluster_of_another_size(
     make_cluster: MakeCluster, tmp_path: Path, nodes: int
 ) -> None:
     cluster = make_cluster(3, patient=True)
@@ -182,7 +182,7 @@ def test_the_time_of_the_last_good_backup_survives_a_restart(make_cluster: MakeC
     assert b"Check the job" in cluster.output("status")
 
 
-def test_settings_functions_and_the_ttls_of_fields_come_back(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_a_restore_brings_back_settings_functions_and_field_ttls(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster, later_ms = make_cluster(1, patient=True), 4 * 10**12
     assert cluster.cli("bucket", "set", "b", "conflicts=none").returncode == 0
     with Link(cluster.address()) as link:
@@ -200,7 +200,7 @@ def test_settings_functions_and_the_ttls_of_fields_come_back(make_cluster: MakeC
         assert link.command("HPERSIST", "b:k", "FIELDS", 1, 499) == [1]
 
 
-def test_maintenance_needs_only_one_reachable_port(make_cluster, tmp_path, monkeypatch, capfd):
+def test_backup_and_restore_need_only_one_reachable_port(make_cluster, tmp_path, monkeypatch, capfd):
     cluster, connect = make_cluster(patient=True), Link._connect_to
     cluster.output("bucket", "set", "jobs", "conflicts=none")
     forwarded = cluster.address().replace("127.0.0.1", "localhost")

@@ -21,7 +21,7 @@ PROTOCOLS = [2, 3]
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_a_pipeline_is_a_transaction(shared_cluster: Cluster, protocol: int) -> None:
+def test_a_redis_py_pipeline_runs_as_a_transaction(shared_cluster: Cluster, protocol: int) -> None:
     with Redis(port=shared_cluster.port(1), protocol=protocol) as client:
         keys = [f"batch{protocol}:{i}" for i in range(300)]
         began_s, pipeline = monotonic(), client.pipeline()

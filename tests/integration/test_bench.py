@@ -15,7 +15,7 @@ pytestmark = pytest.mark.integration
 LOAD = ("--processes", "2", "--keys", "200", "--concurrency", "8", "--timeout-ms", "10000", "--json")
 
 
-def test_the_figures_of_two_processes_add_up(shared_cluster: Cluster) -> None:
+def test_the_results_of_two_benchmark_processes_add_up(shared_cluster: Cluster) -> None:
     run = ("--workload", "mixed,get", "--seconds", "1", "--warm-up", "0.2", "--windows", "0.5", "--bucket", "both")
     # On a schedule, operations count in the window in which they were due, so a stall empties none.
     done = shared_cluster.cli("bench", *run, "--rate", "400", *LOAD)
@@ -32,7 +32,7 @@ def test_the_figures_of_two_processes_add_up(shared_cluster: Cluster) -> None:
     assert len(shared_cluster.cli("keys", "both").stdout.split()) == 200
 
 
-def test_two_processes_check_what_they_wrote(shared_cluster: Cluster) -> None:
+def test_two_benchmark_processes_verify_their_writes(shared_cluster: Cluster) -> None:
     done = shared_cluster.cli("bench", "--workload", "mixed", "--check", "--seconds", "0.5", "--warm-up", "0", *LOAD)
     assert done.returncode == 0, done.stderr.decode()
     report, verdict = [json.loads(line) for line in done.stdout.splitlines()]
@@ -41,7 +41,7 @@ def test_two_processes_check_what_they_wrote(shared_cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("end", [signal.SIGINT, signal.SIGKILL])
-def test_no_process_is_left_behind(shared_cluster: Cluster, end: signal.Signals) -> None:
+def test_a_benchmark_leaves_no_process_behind(shared_cluster: Cluster, end: signal.Signals) -> None:
     """Ctrl-C ends all and reports. If the first process is killed, the others notice, and end."""
     bucket = f"ended-by-{end.name}"
     command = [*QUORATE, "bench", "--workload", "put", "--seconds", "600", "--warm-up", "0", "--bucket", bucket]

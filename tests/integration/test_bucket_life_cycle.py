@@ -76,7 +76,7 @@ def test_a_bucket_is_loaded_rolled_back_deleted_and_restored(make_cluster: MakeC
         assert set(sizes) == {"p", "shop", "later"} and sizes["shop"] > 6_000 * 50
 
 
-def test_a_client_cannot_displace_a_count_during_a_merge(
+def test_a_client_write_cannot_replace_a_counter_during_a_merging_restore(
     make_cluster: MakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = make_cluster(1, patient=True)

@@ -182,7 +182,9 @@ def test_an_accepted_node_stores_its_new_identity_and_reads_it_back(tmp_path: Pa
 
 
 @pytest.mark.parametrize("refused", ["there is a node n9 already", ""])
-def test_a_refusal_ends_the_wait(run: Callable[[Any], None], tmp_path: Path, refused: str) -> None:
+def test_a_joining_node_stops_waiting_when_it_is_refused(
+    run: Callable[[Any], None], tmp_path: Path, refused: str
+) -> None:
     async def main() -> None:
         both = members()
         peer = Peer(1, both)
@@ -254,7 +256,9 @@ def test_a_node_that_several_members_refuse_reports_a_wrong_secret(
 
 
 @pytest.mark.parametrize("secret", ["another secret, long enough"])
-def test_a_wrong_secret_ends_the_wait(run: Callable[[Any], None], tmp_path: Path, secret: str) -> None:
+def test_a_joining_node_stops_waiting_if_its_secret_is_wrong(
+    run: Callable[[Any], None], tmp_path: Path, secret: str
+) -> None:
     async def main() -> None:
         both = members()
         peer = Peer(1, both)
@@ -267,7 +271,9 @@ def test_a_wrong_secret_ends_the_wait(run: Callable[[Any], None], tmp_path: Path
     run(main())
 
 
-def test_an_address_that_is_not_a_peer_port_ends_the_wait(run: Callable[[Any], None], tmp_path: Path) -> None:
+def test_a_joining_node_stops_waiting_if_the_address_is_not_a_peer_port(
+    run: Callable[[Any], None], tmp_path: Path
+) -> None:
     async def main() -> None:
         async def speak(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             writer.write(b"-ERR unknown command\r\n")
@@ -321,9 +327,7 @@ def test_an_invalid_ring_or_one_of_another_cluster_is_ignored(
 
 
 @pytest.mark.parametrize("known", [1, 2])
-def test_a_member_that_knows_no_other_is_not_started_to_join_its_own_cluster(
-    run: Callable[[Any], None], known: int
-) -> None:
+def test_a_lone_member_is_not_restarted_as_a_joiner_of_its_own_cluster(run: Callable[[Any], None], known: int) -> None:
     """The node's directory is a copy from before the others joined, so neither side knows the other's address."""
 
     async def main() -> None:

@@ -17,7 +17,7 @@ from tests.settled import eventually
 pytestmark = pytest.mark.integration
 
 
-def test_no_node_exits_with_5_and_says_what_to_do() -> None:
+def test_a_command_that_reaches_no_node_exits_with_5_and_gives_advice() -> None:
     done = run_cli("get", "b", "k", "--node", "127.0.0.1:1")
     assert done.returncode == 5
     assert b"no node answers at 127.0.0.1:1 (connection refused). Start the node, or name" in done.stderr

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.integration
 
 @pytest.mark.parametrize("flavour", ["sync", "async"])
 @pytest.mark.parametrize("with_keys", [False, True])
-def test_spans_have_no_values_and_keys_only_on_request(shared_node, flavour, with_keys):
+def test_trace_spans_never_contain_values_and_contain_keys_only_on_request(shared_node, flavour, with_keys):
     provider, exporter = TracerProvider(), InMemorySpanExporter()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
 

@@ -28,7 +28,7 @@ def db(shared_cluster: Cluster) -> Iterator[quorate.Client]:
         yield client
 
 
-def test_writes_keep_their_types_and_lifetimes_and_are_read_back(db: quorate.Client) -> None:
+def test_transaction_writes_keep_their_types_and_ttls_and_can_be_read_back(db: quorate.Client) -> None:
     bank, ledger = db.bucket("bank"), db.bucket("ledger")
     bank.put("old", 1)
     bank.map("fields").put("a", 1)
@@ -51,7 +51,7 @@ def test_writes_keep_their_types_and_lifetimes_and_are_read_back(db: quorate.Cli
     assert [(one.data, one.content_type) for one in ledger.get("image").siblings] == [(b"\xff", "image/png")]
 
 
-def test_a_function_that_raises_writes_nothing(db: quorate.Client) -> None:
+def test_a_transaction_function_that_raises_writes_nothing(db: quorate.Client) -> None:
     kept = []
 
     def change(tx: quorate.Transaction) -> None:
@@ -101,7 +101,7 @@ def test_a_transaction_that_always_conflicts_ends_and_writes_nothing(db: quorate
 
 
 @pytest.mark.parametrize("use", [lambda bucket: bucket.get("k"), lambda bucket: bucket.put("k", 1)])
-def test_always_writable_buckets_are_refused(db: quorate.Client, use: Any) -> None:
+def test_transactions_are_refused_in_always_writable_buckets(db: quorate.Client, use: Any) -> None:
     def change(tx: quorate.Transaction) -> None:
         tx.bucket("bank").put("mixed", 1)
         use(tx.bucket("carts"))

@@ -28,7 +28,7 @@ CONTAINER = "AWS_CONTAINER_CREDENTIALS_FULL_URI={url}/container AWS_CONTAINER_AU
     ],
     ids=["web identity", "container", "a key comes first", "nothing"],
 )
-def test_only_the_named_source_is_asked_for_credentials(variables: str, received: list[str], tmp_path: Path) -> None:
+def test_only_the_configured_credential_source_is_used(variables: str, received: list[str], tmp_path: Path) -> None:
     if subprocess.run([*UNSHARE, "true"], capture_output=True, check=False).returncode:
         pytest.skip("this user may not create a network namespace")
     (tmp_path / "token").write_text("the-token")

@@ -30,7 +30,7 @@ def db(shared_cluster: Cluster) -> Iterator[quorate.Client]:
         yield client
 
 
-def test_a_counter_counts_all_that_many_threads_add(db: quorate.Client) -> None:
+def test_a_counter_adds_up_the_increments_of_many_threads(db: quorate.Client) -> None:
     likes = db.bucket("pages").counter("likes")
     assert likes.get() == 0
     with ThreadPoolExecutor(8) as pool:

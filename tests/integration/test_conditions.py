@@ -71,7 +71,7 @@ def test_a_failed_condition_raises_an_error_with_the_current_value(play: Play) -
     play(scenario)
 
 
-def test_other_buckets_refuse_conditions(play: Play) -> None:
+def test_buckets_with_conflicts_refuse_conditional_writes(play: Play) -> None:
     async def scenario(db: Any) -> None:
         with pytest.raises(CallerError, match="quorate bucket set carts conflicts=none"):
             await db.bucket("carts").put("alice", 1, if_absent=True)
@@ -81,7 +81,7 @@ def test_other_buckets_refuse_conditions(play: Play) -> None:
     play(scenario)
 
 
-def test_no_update_is_lost(play: Play) -> None:
+def test_concurrent_conditional_updates_lose_no_write(play: Play) -> None:
     async def scenario(db: Any) -> None:
         names = db.bucket("names")
 
@@ -95,7 +95,7 @@ def test_no_update_is_lost(play: Play) -> None:
     play(scenario)
 
 
-def test_one_client_holds_a_lock_and_its_tokens_grow(play: Play) -> None:
+def test_only_one_client_holds_a_lock_and_its_fencing_tokens_increase(play: Play) -> None:
     async def scenario(db: Any) -> None:
         names = db.bucket("names")
         tokens = []
@@ -153,7 +153,7 @@ def test_a_client_does_not_release_a_lock_that_it_has_lost(play: Play) -> None:
     play(scenario)
 
 
-def test_an_error_in_a_lock_block_is_not_replaced_by_the_lock(play: Play) -> None:
+def test_an_exception_inside_a_lock_block_is_not_masked_by_the_release(play: Play) -> None:
     async def scenario(db: Any) -> None:
         names = db.bucket("names")
         for error in (LockNotHeld, ZeroDivisionError):

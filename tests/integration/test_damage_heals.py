@@ -100,7 +100,7 @@ def test_a_lone_node_keeps_its_other_keys_and_does_not_report_lost_keys_as_absen
 
 
 @pytest.mark.parametrize("how", ["flip", "cut", "delete"])
-def test_a_node_alone_serves_no_older_value_until_its_lost_writes_are_accepted(
+def test_a_lone_node_serves_no_stale_value_until_the_operator_accepts_its_lost_writes(
     make_cluster: MakeCluster, how: str
 ) -> None:
     cluster = make_cluster(1)

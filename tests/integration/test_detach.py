@@ -61,7 +61,7 @@ def staging(cluster: Cluster) -> Iterator[Staging]:
         node.close()
 
 
-def test_copies_run_beside_their_originals_as_another_cluster(
+def test_detached_clones_run_beside_their_originals_as_a_separate_cluster(
     cluster: Cluster, staging: Staging, tmp_path: Path
 ) -> None:
     ids = []
@@ -83,7 +83,7 @@ def test_copies_run_beside_their_originals_as_another_cluster(
     assert [member["report"]["state"] for member in members] == ["up"] * 3
 
 
-def test_copies_that_were_not_detached_are_refused(cluster: Cluster, staging: Staging) -> None:
+def test_clones_that_were_not_detached_are_refused(cluster: Cluster, staging: Staging) -> None:
     staging.start()
     for node in staging.nodes:
         assert node.wait_until_gone() == 1

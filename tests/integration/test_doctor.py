@@ -21,7 +21,7 @@ def doctor(*options: str) -> tuple[int, dict[str, dict[str, Any]]]:
     return done.returncode, {finding["check"]: finding for finding in json.loads(done.stdout)}
 
 
-def test_a_host_is_checked_before_it_joins(shared_cluster: Cluster, tmp_path: Path) -> None:
+def test_the_doctor_checks_a_host_before_it_joins(shared_cluster: Cluster, tmp_path: Path) -> None:
     member, founding = shared_cluster.members[0], shared_cluster.plan.path / "cluster.json"
     port = int(member.client_address.rpartition(":")[2]) + 50
     code, found = doctor(
@@ -35,7 +35,7 @@ def test_a_host_is_checked_before_it_joins(shared_cluster: Cluster, tmp_path: Pa
     assert "n4" not in json.dumps(waiting)
 
 
-def test_a_host_is_checked_while_its_node_runs(shared_cluster: Cluster) -> None:
+def test_the_doctor_checks_a_host_while_its_node_runs(shared_cluster: Cluster) -> None:
     code, found = doctor("--data", str(shared_cluster.plan.path / "n1"))
     assert code == 0, found
     assert found["node"]["text"] == f"n1 runs as process {shared_cluster.node(1).pid}"

@@ -50,7 +50,7 @@ def test_removed_articles_stay_removed():
     assert run(sys.executable, EXAMPLES / "cart_story.py").endswith("Nothing was lost, and nothing came back.\n")
 
 
-def test_the_recipe_and_the_readme_show_the_test_of_the_shop():
+def test_the_recipe_and_the_readme_match_the_shop_examples_test():
     test = (SHOP / "test_shop.py").read_text()
     assert blocks_in("python", DOCS / "recipes" / "test-your-application.md") == [test]
     assert test[test.index("@pytest") :] in blocks_in("python", ROOT / "README.md")

@@ -27,17 +27,17 @@ def rendered(secrets: Any = SECRETS, **values: Any) -> Manifests:
 
 
 @pytest.mark.parametrize("values", [{}, ALL_FEATURES], ids=["defaults", "all features"])
-def test_helm_finds_no_fault(values: dict[str, Any]) -> None:
+def test_helm_lint_finds_no_problem(values: dict[str, Any]) -> None:
     done = helm("lint", "--strict", **values)
     assert done.returncode == 0, done.stdout
 
 
-def test_the_plain_manifests_are_those_of_the_chart() -> None:
+def test_the_plain_manifests_match_the_charts_output() -> None:
     assert (CHART.parent / "kubernetes.yaml").read_text() == kubernetes.manifests(), "run python -m tools.kubernetes"
 
 
 @pytest.mark.parametrize("values", [{"replicas": 2}, {"backup": {"url": "/backups"}}, {"users": [{"name": "ann"}]}])
-def test_values_that_cannot_work_are_refused(values: dict[str, Any]) -> None:
+def test_chart_values_that_cannot_work_are_refused(values: dict[str, Any]) -> None:
     assert next(iter(values)).rstrip("s") in helm("template", "quorate", **values).stderr
 
 
@@ -77,7 +77,7 @@ def test_values_that_an_older_chart_lacked_may_be_absent() -> None:
     assert rendered(**dict.fromkeys(newer), extraVolumeMounts=None).objects == rendered().objects
 
 
-def test_as_redis_becomes_the_flag() -> None:
+def test_the_as_redis_chart_value_sets_the_command_line_flag() -> None:
     assert ["--as-redis" in helm("template", "quorate", asRedis=on).stdout for on in (True, False)] == [True, False]
 
 

@@ -50,7 +50,7 @@ def address(cluster: Cluster) -> str:
     return f"http://{cluster.plan.cluster.ring.members[0].http_address}"
 
 
-def test_a_node_serves_the_document_that_is_tested_here(shared_cluster: Cluster) -> None:
+def test_a_node_serves_the_openapi_document_under_test(shared_cluster: Cluster) -> None:
     with urllib.request.urlopen(address(shared_cluster) + "/openapi.json", timeout=EVENT_TIMEOUT_S) as response:
         assert json.load(response) == json.loads(json.dumps(DOCUMENT))
     assert len(OPERATIONS) >= len(ROUTES)
@@ -58,7 +58,9 @@ def test_a_node_serves_the_document_that_is_tested_here(shared_cluster: Cluster)
 
 @pytest.mark.parametrize("mode", ["positive", "negative"], ids=["right", "wrong"])
 @pytest.mark.parametrize("name", OPERATIONS)
-def test_no_answer_is_undocumented(shared_cluster: Cluster, schema: Any, name: str, mode: str) -> None:
+def test_every_http_response_is_documented_in_the_openapi_document(
+    shared_cluster: Cluster, schema: Any, name: str, mode: str
+) -> None:
     from schemathesis import GenerationMode
     from schemathesis.checks import CHECKS
 

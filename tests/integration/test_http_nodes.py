@@ -87,7 +87,7 @@ def test_http_is_not_exposed_to_other_machines_without_a_password(tmp_path: Path
     assert not (tmp_path / "n1" / "identity.json").exists()
 
 
-def test_ten_times_as_many_connections_as_files_do_not_harm_the_store(
+def test_ten_times_more_http_connections_than_the_open_file_limit_do_not_harm_the_store(
     make_cluster: MakeCluster, many_files_here: None
 ) -> None:
     cluster = make_cluster(patient=True)

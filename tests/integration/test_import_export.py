@@ -114,7 +114,7 @@ def test_an_export_matches_the_import_field_by_field(shared_cluster: Cluster, tm
     assert_all_exported(cluster, tmp_path / "out.jsonl", 1, rows)
 
 
-def test_all_nodes_killed_while_importing_lose_nothing_that_was_acknowledged(
+def test_killing_all_nodes_during_an_import_loses_no_acknowledged_row(
     cluster: Cluster, tmp_path: Path, start_import: StartImport
 ) -> None:
     """Every node dies at once, twice; the importer waits for them and goes on by itself."""
@@ -320,7 +320,7 @@ def test_exporting_a_deleted_table_does_not_overwrite_an_earlier_export(
     assert (shared_cluster.cli("export", "dynamodb.gone", str(path)).returncode, path.read_text()) == (4, "earlier")
 
 
-def test_the_wrong_kind_of_target_is_refused(shared_cluster: Cluster, tmp_path: Path) -> None:
+def test_import_and_export_refuse_the_wrong_kind_of_target(shared_cluster: Cluster, tmp_path: Path) -> None:
     assert shared_cluster.cli("export", "b", f"{tmp_path}/folder/", "--allow-empty").returncode == 2
     refused = shared_cluster.cli("restore", str(tmp_path), "--bucket", "b", "--as", "dynamodb.orders", "--replace")
     assert (refused.returncode, b"table" in refused.stderr) == (2, True)

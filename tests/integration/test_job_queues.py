@@ -14,5 +14,5 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 
 @pytest.mark.parametrize(("program", "key"), [("celery_jobs.py", "celery"), ("rq_jobs.py", "rq:queue:default")])
-def test_every_job_runs(tmp_path: Path, program: str, key: str) -> None:
+def test_job_queue_libraries_run_every_job(tmp_path: Path, program: str, key: str) -> None:
     check(tmp_path, [sys.executable, PROGRAMS / program], key)

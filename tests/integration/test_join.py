@@ -47,7 +47,7 @@ def newcomer(make_cluster: MakeCluster) -> Iterator[tuple[Cluster, Newcomer]]:
         node.process.close()
 
 
-def test_a_node_that_waits_is_alive_and_not_ready(newcomer: tuple[Cluster, Newcomer]) -> None:
+def test_a_node_that_waits_to_join_is_alive_but_not_ready(newcomer: tuple[Cluster, Newcomer]) -> None:
     cluster, node = newcomer
     process = node.start(*node.flags)
     process.wait_for("waiting")
@@ -65,7 +65,7 @@ def test_a_node_that_waits_is_alive_and_not_ready(newcomer: tuple[Cluster, Newco
     eventually("it is ready", lambda: ask(address, "/readyz")[0] == 200)
 
 
-def test_a_node_waits_is_joined_serves_leaves_and_never_returns(newcomer: tuple[Cluster, Newcomer]) -> None:
+def test_a_node_can_join_serve_and_leave_but_cannot_rejoin(newcomer: tuple[Cluster, Newcomer]) -> None:
     cluster, node = newcomer
     assert cluster.cli("put", "carts", "alice", "milk").returncode == 0
 

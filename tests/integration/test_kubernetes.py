@@ -80,7 +80,7 @@ def test_kubernetes_accepts_the_manifests_and_the_chart_with_all_features(kubern
         assert (applied.returncode, applied.stderr, len(applied.stdout.splitlines())) == (0, "", objects)
 
 
-def test_a_release_on_one_machine_grows_and_shrinks_without_restarts(release: Release) -> None:
+def test_a_helm_release_on_one_machine_grows_and_shrinks_without_restarts(release: Release) -> None:
     release.apply()
     assert len(release.kubelet.ready) == 3
     release.exec("put", "carts", "alice", "milk")
@@ -123,7 +123,7 @@ def test_an_upgrade_stops_no_pod_while_another_is_down(release: Release) -> None
     assert release.exec("get", "carts", "alice") == b"milk"
 
 
-def test_a_setting_that_crashes_the_node_stops_one_pod_and_can_be_taken_back(release: Release) -> None:
+def test_a_setting_that_crashes_the_node_stops_one_pod_and_can_be_rolled_back(release: Release) -> None:
     release.apply()
     options = ("--timeout=30s", f"--kubeconfig={release.kubernetes.config}")
     broken = SETTINGS | {"tls_client_ca": "/missing"}
@@ -132,7 +132,7 @@ def test_a_setting_that_crashes_the_node_stops_one_pod_and_can_be_taken_back(rel
     assert release.kubelet.stops == [("quorate-2", [])] * 2 and len(release.kubelet.ready) == 3
 
 
-def test_the_job_takes_over_from_the_rolling_update_of_kubernetes(release: Release) -> None:
+def test_the_upgrade_job_replaces_the_rolling_update_of_kubernetes(release: Release) -> None:
     """As after an installation with `plainRollout`, or with a chart that had no job."""
     release.apply(plainRollout=True)
     release.apply(plainRollout=False, settings=SETTINGS | {"log_level": "warning"})

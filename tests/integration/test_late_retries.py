@@ -28,7 +28,9 @@ def values(cluster: Cluster, *options: object) -> list[list[bytes]]:
         return [[row[0] for row in link.command("KV.GET", name, *options)[1]] for name in NAMES]
 
 
-def test_the_value_stays_replaced_in_the_cluster_and_in_its_backup(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_a_late_retry_revives_no_value_in_the_cluster_or_in_its_backup(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
     cluster, folder = make_cluster(2, patient=True), tmp_path / "backups"
     for conflicts in ("siblings", "lww"):
         assert cluster.cli("bucket", "set", conflicts, f"conflicts={conflicts}", "r=1", "w=1").returncode == 0

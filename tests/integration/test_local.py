@@ -103,7 +103,7 @@ def test_both_sides_of_a_partition_write_and_every_node_has_both_values_after_th
     assert [siblings(three.connect(name)) for name in three.nodes] == [["left", "right"]] * 3
 
 
-def test_a_fault_waits_for_a_change_of_a_bucket_that_has_begun(three):
+def test_fault_injection_waits_for_a_bucket_change_in_progress(three):
     notes, alone = three.client.bucket("notes"), three.connect("n3")
     first_version = three.client.status()["ring_version"]
     with ThreadPoolExecutor() as pool:
@@ -168,7 +168,7 @@ def test_mistakes_are_refused_and_leave_the_cluster_usable(three):
     three.client.bucket("notes").put("k", "fine", w=3)
 
 
-def test_a_folder_keeps_its_data_and_has_one_cluster_at_a_time(tmp_path):
+def test_a_data_folder_is_persistent_and_is_used_by_one_cluster_at_a_time(tmp_path):
     with quorate.local(data=tmp_path) as cluster:
         cluster.client.bucket("notes").put("k", "kept")
         with pytest.raises(quorate.StartupError, match="already running"):
@@ -234,7 +234,7 @@ sys.stdin.read()
 """
 
 
-def test_the_nodes_and_their_data_go_when_the_parent_is_killed(tmp_path):
+def test_the_nodes_stop_and_their_data_is_removed_when_the_parent_is_killed(tmp_path):
     environment = {**ENVIRONMENT, "TMPDIR": str(tmp_path), "QUORATE_PASSWORD": "of another cluster"}
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([sys.executable, "-c", PARENT], env=environment, text=True, **pipes) as parent:

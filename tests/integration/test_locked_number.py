@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow]
 CLIENTS = 12
 
 
-def test_no_count_is_lost(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_counter_protected_by_a_lock_loses_no_increment(cluster: Cluster, tmp_path: Path) -> None:
     story = Story(cluster, tmp_path / "number", CLIENTS)
     story.run(troubles=25)
     assert story.lost == 0

@@ -64,7 +64,7 @@ def test_a_member_removed_while_its_connection_is_replaced_is_refused(run: Calla
     run(main())
 
 
-def test_an_unauthenticated_connection_replaces_no_other(run: Callable[[Any], None]) -> None:
+def test_an_unauthenticated_connection_does_not_replace_an_existing_one(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         peer = Peer(1, members())
         async with started(peer) as log:

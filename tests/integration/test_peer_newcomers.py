@@ -52,7 +52,7 @@ async def raw_candidate(peer: Peer) -> RawPeer:
 # Candidates.
 
 
-def test_a_candidate_gets_an_answer_but_does_not_become_a_peer(run: Callable[[Any], None]) -> None:
+def test_a_joining_node_gets_an_answer_but_does_not_become_a_peer(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         peer = Peer(1, members())
         peer.handler.answer = REPLY
@@ -69,7 +69,7 @@ def test_a_candidate_gets_an_answer_but_does_not_become_a_peer(run: Callable[[An
 
 
 @pytest.mark.sources
-def test_a_man_in_the_middle_cannot_pose_as_the_candidate(run: Callable[[Any], None]) -> None:
+def test_a_man_in_the_middle_cannot_pose_as_a_joining_node(run: Callable[[Any], None]) -> None:
     """The attacker knows the cluster secret, so the candidate treats it as a member. It must not get the members'
     key."""
 
@@ -95,7 +95,7 @@ def test_a_man_in_the_middle_cannot_pose_as_the_candidate(run: Callable[[Any], N
     run(main())
 
 
-def test_a_candidate_asks_once_on_a_connection(run: Callable[[Any], None]) -> None:
+def test_a_joining_node_may_send_only_one_request_per_connection(run: Callable[[Any], None]) -> None:
     """Otherwise a few connections could keep a member so busy that its clients wait."""
 
     async def main() -> None:
@@ -112,7 +112,7 @@ def test_a_candidate_asks_once_on_a_connection(run: Callable[[Any], None]) -> No
     run(main())
 
 
-def test_a_candidate_that_sends_anything_else_is_cut_off(run: Callable[[Any], None]) -> None:
+def test_a_joining_node_that_sends_other_messages_is_disconnected(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         peer = Peer(1, members())
         async with started(peer) as log:
@@ -128,7 +128,7 @@ def test_a_candidate_that_sends_anything_else_is_cut_off(run: Callable[[Any], No
     run(main())
 
 
-def test_a_candidate_without_the_secret_or_of_another_cluster_is_refused(run: Callable[[Any], None]) -> None:
+def test_a_joining_node_without_the_secret_or_from_another_cluster_is_refused(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         peer = Peer(1, members())
         async with started(peer):
@@ -145,7 +145,7 @@ def test_a_candidate_without_the_secret_or_of_another_cluster_is_refused(run: Ca
 
 
 @pytest.mark.sources
-def test_candidates_are_bounded_and_silent_ones_are_dropped(
+def test_joining_nodes_are_limited_in_number_and_silent_ones_are_dropped(
     run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
@@ -253,7 +253,7 @@ def test_a_removed_node_is_notified_once_although_it_keeps_retrying(run: Callabl
     run(main())
 
 
-def test_a_removed_node_that_nobody_dials_finds_out_as_well(run: Callable[[Any], None]) -> None:
+def test_a_removed_node_is_notified_even_if_no_member_dials_it(run: Callable[[Any], None]) -> None:
     """It has the lowest number, so all others should have dialled it; time is moved by hand."""
 
     async def main() -> None:
@@ -334,7 +334,7 @@ def test_a_node_at_a_different_address_than_in_the_ring_dials_all_members(run: C
     run(main())
 
 
-def test_nodes_that_have_all_moved_at_once_meet_at_the_address_that_they_are_given(
+def test_nodes_that_all_changed_address_reconnect_through_a_given_address(
     run: Callable[[Any], None],
 ) -> None:
     async def main() -> None:
@@ -440,7 +440,7 @@ def test_a_member_gets_its_identity_back_only_at_its_own_address(
 # When a key was replaced.
 
 
-def test_a_node_that_is_not_a_member_must_prove_the_new_key(run: Callable[[Any], None]) -> None:
+def test_a_node_that_is_not_a_member_must_authenticate_with_the_new_key(run: Callable[[Any], None]) -> None:
     """Otherwise the key on a removed node's disk would reveal the next key, because peers are sent the newest ring."""
 
     async def main() -> None:

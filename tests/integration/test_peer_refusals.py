@@ -78,7 +78,7 @@ def test_a_refused_peer_is_told_why_and_both_log_it_once(
         run(main())
 
 
-def test_an_address_that_leads_back_to_ourselves_is_refused(run: Callable[[Any], None]) -> None:
+def test_a_peer_address_that_leads_to_the_node_itself_is_refused(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         both = members()
         misled = [msgspec.structs.replace(both[0], peer_address=both[1].peer_address), both[1]]
@@ -102,7 +102,7 @@ def test_a_redis_client_on_the_peer_port_is_cut_off(run: Callable[[Any], None]) 
     run(main())
 
 
-def test_a_silent_stranger_is_disconnected_in_time(run: Callable[[Any], None]) -> None:
+def test_a_silent_unauthenticated_connection_is_closed_in_time(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         by_hand = ManualTime()
         peer = Peer(1, members(), scheduler=by_hand)

@@ -24,7 +24,7 @@ def second(known: list[Member], incarnation: int) -> Peer:
     return peer
 
 
-def test_a_copy_beside_its_original_is_refused_and_told_what_to_do(run: Callable[[Any], None]) -> None:
+def test_a_clone_of_a_running_node_is_refused_with_advice(run: Callable[[Any], None]) -> None:
 
     async def main() -> None:
         known = members()
@@ -59,7 +59,7 @@ def test_a_restarted_node_replaces_its_stale_connection(run: Callable[[Any], Non
     run(main())
 
 
-def test_an_earlier_process_that_comes_back_is_told_of_the_later_one(run: Callable[[Any], None]) -> None:
+def test_an_older_process_of_a_node_is_notified_that_a_newer_one_exists(run: Callable[[Any], None]) -> None:
     """Its machine was cut off, and it was started elsewhere meanwhile."""
 
     async def main() -> None:
@@ -74,7 +74,7 @@ def test_an_earlier_process_that_comes_back_is_told_of_the_later_one(run: Callab
     run(main())
 
 
-def test_a_known_original_is_not_stopped_by_a_copy_that_connected_in_between(run: Callable[[Any], None]) -> None:
+def test_a_known_original_node_is_not_stopped_by_a_clone_that_connected_in_between(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         known = members(3)
         host, original, other, copy = Peer(1, known), Peer(2, known), Peer(3, known), second(known, incarnation=9)

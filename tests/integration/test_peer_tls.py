@@ -161,7 +161,7 @@ def test_a_certificate_of_another_authority_is_refused_before_a_byte_is_read(
     run(main())
 
 
-def test_files_that_cannot_be_used_are_named(tmp_path: Path) -> None:
+def test_unusable_certificate_files_are_named_in_the_error(tmp_path: Path) -> None:
     files = Authority(tmp_path, "company").issue("n1")
     for bad in (files._replace(key=tmp_path / "none.key"), files._replace(key=files.certificate)):
         with pytest.raises(StartupError, match="cannot be used") as refused:

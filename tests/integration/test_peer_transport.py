@@ -52,7 +52,7 @@ def test_the_transport_refuses_to_start_on_an_address_that_cannot_be_bound(
 # Frames.
 
 
-def test_the_welcome_to_another_region_is_not_compressed(run: Callable[[Any], None]) -> None:
+def test_the_handshake_reply_to_another_region_is_not_compressed(run: Callable[[Any], None]) -> None:
     """The dialer decompresses only frames of peers that it has admitted."""
 
     async def main() -> None:
@@ -174,7 +174,7 @@ def test_the_reconnect_delay_grows_within_its_bounds() -> None:
     assert reconnect_delay_ms(3, 0.9) > reconnect_delay_ms(3, 0.1), "jitter"
 
 
-def test_the_log_of_unique_messages_is_bounded_and_can_be_reset() -> None:
+def test_the_filter_for_repeated_log_messages_is_bounded_and_can_be_reset() -> None:
     once = OnceLog(capacity=2)
     assert once.first("a", "x") and once.first("a", "y")
     assert not once.first("a", "x")

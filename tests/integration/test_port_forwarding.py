@@ -31,7 +31,7 @@ def forwarded(tmp_path: Path) -> Iterator[str]:
         node.close()
 
 
-def test_clients_and_commands_use_the_seed(forwarded: str, tmp_path: Path) -> None:
+def test_clients_and_commands_work_through_a_forwarded_seed_port(forwarded: str, tmp_path: Path) -> None:
     async def asynchronous() -> None:
         async with quorate.aio.connect(forwarded, timeout_ms=PATIENT_TIMEOUT_MS) as db:
             await asyncio.gather(*(db.bucket("b").put(f"k{number}", number) for number in range(500)))

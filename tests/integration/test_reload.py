@@ -69,7 +69,7 @@ def test_settings_that_need_a_restart_are_reported_at_each_reload(node: Configur
     node.reload("clock_skew_max_ms = 5000\n", "read the configuration again: nothing has changed")
 
 
-def test_clients_can_change_the_same_settings(node: Configured) -> None:
+def test_clients_can_change_the_settings_that_a_reload_changes(node: Configured) -> None:
     assert node.put(2_000) == 204
     with redis.Redis(port=int(node.client_address.rpartition(":")[2]), decode_responses=True) as client:
         client.config_set("value_bytes_max", 1024, "http_hosts", "kv.example.org,b")
@@ -92,13 +92,13 @@ def test_clients_can_change_the_same_settings(node: Configured) -> None:
 
 
 @pytest.mark.parametrize("bad", ["value_bytes_max = 2\n", "valu_bytes_max = 2048\n", "value_bytes_max = \n"])
-def test_a_bad_file_changes_nothing(node: Configured, bad: str) -> None:
+def test_reloading_a_bad_file_changes_nothing(node: Configured, bad: str) -> None:
     node.reload('log_format = "json"\n' + bad, "the configuration was not changed: ")
     assert node.put(2_000) == 204
     assert not node.process.log().splitlines()[-1].startswith("{")
 
 
-def test_without_a_file_the_signal_is_harmless(tmp_path: Path) -> None:
+def test_a_reload_signal_without_a_config_file_is_harmless(tmp_path: Path) -> None:
     base = free_base_port()
     command = [*QUORATE, "start", "--data", str(tmp_path / "n1"), "--client-listen", f"127.0.0.1:{base + 1}"]
     process = NodeProcess([*command, "--peer-listen", f"127.0.0.1:{base + 201}"], tmp_path / "n1.log")
@@ -112,7 +112,7 @@ def test_without_a_file_the_signal_is_harmless(tmp_path: Path) -> None:
         process.close()
 
 
-def test_all_workers_read_the_file(tmp_path: Path) -> None:
+def test_all_workers_reload_the_config_file(tmp_path: Path) -> None:
     host = Configured(tmp_path, "--workers", "2")
     host.process._command.remove("--attached")
     try:

@@ -58,7 +58,7 @@ def test_redis_py_is_never_forwarded(five: Cluster, protocol: int) -> None:
     assert forwards(five) - before < 0.01 * 4 * KEYS
 
 
-def test_any_name_is_routed_by_redis_py_and_comes_back_from_scan(five: Cluster) -> None:
+def test_redis_py_routes_any_key_name_and_scan_returns_it(five: Cluster) -> None:
     patterns = (
         b":1:%d",
         b"%d:",

@@ -46,7 +46,7 @@ def add_jobs(queue, stopped):
 
 
 @pytest.mark.parametrize("library", ["celery", pytest.param("bullmq", marks=pytest.mark.needs("npm"))])
-def test_no_job_is_lost(tmp_path, monkeypatch, library):
+def test_rolling_restarts_lose_no_job(tmp_path, monkeypatch, library):
     (tmp_path / "settings.py").write_text(CELERY_SETTINGS)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     monkeypatch.setenv("CELERY_CONFIG_MODULE", "settings")

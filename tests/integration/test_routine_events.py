@@ -184,7 +184,7 @@ def trial(tmp_path: Path) -> Iterator[Trial]:
 
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("event", [Trial.restart, Trial.cut_and_heal], ids=["restarts", "links"])
-def test_no_client_of_a_healthy_node_gets_an_error(
+def test_routine_operations_cause_no_error_for_clients_of_healthy_nodes(
     trial: Trial, event: Callable[[Trial, int], Awaitable[None]], seed: int
 ) -> None:
     async def main() -> None:

@@ -177,7 +177,7 @@ def test_exports_and_imports_work_through_s3(
     assert not re.search(f"{KEY_ID}|wrong-secret-key", refused.stderr.decode())
 
 
-def test_a_failed_keep_has_its_own_exit_code(s3: S3Server, make_cluster: MakeCluster) -> None:
+def test_a_failure_to_prune_old_backups_has_its_own_exit_code(s3: S3Server, make_cluster: MakeCluster) -> None:
     url, cluster = f"s3://{BUCKET}/keep", make_cluster(1, patient=True)
     s3.client.put_object(Bucket=BUCKET, Key="keep/parts/20200101T000000Z/n1.json", Body=b"{")
     document = json.loads(cluster.output("backup", url, "--keep", "2", "--json", code=8))

@@ -49,7 +49,7 @@ def stored_and_made(path: Path, partitions: int) -> tuple[Forest, Forest, int]:
     return saved, made, records
 
 
-def test_trees_match_the_records_after_kills_during_writes(make_cluster: MakeCluster) -> None:
+def test_hash_trees_match_the_records_after_kills_during_writes(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(3, patient=True)
     partitions = len(cluster.plan.cluster.ring.owners)
     everyone = [member.name for member in cluster.members]

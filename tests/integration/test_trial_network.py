@@ -92,7 +92,7 @@ def with_network(check: Callable[[Namespaces], Coroutine[Any, Any, None]]) -> No
         pytest.skip(str(reason))
 
 
-def test_a_cut_is_one_way_and_ends() -> None:
+def test_a_network_cut_blocks_one_direction_and_can_be_healed() -> None:
     async def check(net: Namespaces) -> None:
         assert (await ask(net, 1, 2))[0] == TRIES
         await net.cut(1, 2)

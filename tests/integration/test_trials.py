@@ -55,7 +55,7 @@ def scenes(monkeypatch: pytest.MonkeyPatch) -> list[Scene]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("trial", NEMESES)
-def test_a_trial_finds_nothing(trial: str) -> None:
+def test_a_trial_on_a_correct_store_finds_no_violation(trial: str) -> None:
     if trial in ("network", "lost-host"):
         need("ip", "nft", "tc")
     report = run(trial, CYCLES.get(trial, 1))
@@ -85,7 +85,7 @@ def test_transactions_stay_whole_under_faults_and_in_backups() -> None:
 
 
 @pytest.mark.slow
-def test_an_acknowledged_record_that_is_gone_from_all_stores_is_seen(scenes: list[Scene]) -> None:
+def test_a_trial_detects_an_acknowledged_record_that_is_missing_from_all_stores(scenes: list[Scene]) -> None:
     taken: list[bytes] = []
 
     def take_one_away(cluster: RealCluster) -> None:
@@ -106,7 +106,7 @@ def test_an_acknowledged_record_that_is_gone_from_all_stores_is_seen(scenes: lis
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("scenes")
-def test_a_store_that_forgets_is_seen() -> None:
+def test_a_trial_detects_a_store_that_loses_writes() -> None:
     program = Path(__file__).with_name("forgetful_node.py")
     report = run("pause", node_command=(sys.executable, str(program)))
     assert {violation.check for violation in report.violations} >= {"store", Check.CONVERGENCE}, report.violations
@@ -116,7 +116,7 @@ def test_a_store_that_forgets_is_seen() -> None:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("scenes")
-def test_a_key_without_conflicts_that_is_not_linearizable_is_seen() -> None:
+def test_a_trial_detects_a_conflicts_none_key_that_is_not_linearizable() -> None:
     program = Path(__file__).with_name("unconditional_node.py")
     report = run("pause", node_command=(sys.executable, str(program)))
     assert {violation.check for violation in report.violations} == {"register"}, report.violations
@@ -150,7 +150,7 @@ asyncio.run(run.run_trial(run.Options("pause", clients=2)))
 """
 
 
-def test_the_command_line_refuses_what_makes_no_sense(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_trials_command_refuses_invalid_arguments(capsys: pytest.CaptureFixture[str]) -> None:
     for arguments in (["nothing"], ["kill", "--cycles", "0"], ["kill", "--clients", "100000"]):
         with pytest.raises(SystemExit) as ended:
             main(arguments)

@@ -129,7 +129,7 @@ def test_update_keeps_the_fields_of_a_newer_application(with_each_client, kind):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_value_that_does_not_fit_names_its_key_and_field_and_stays(with_each_client, kind):
+def test_a_value_of_the_wrong_type_is_reported_with_its_key_and_field_and_is_kept(with_each_client, kind):
     async def scenario(db, name):
         stored = {**msgspec.to_builtins(FIELDS), "placed": "confidential"}
         context = await db.bucket(name).put("order-1", stored)

@@ -40,7 +40,7 @@ def test_options_that_differ_from_the_existing_cluster_are_refused(up: Callable[
         assert b"leave " + options[0].encode() + b" out to resume it" in done.stderr
 
 
-def test_a_node_that_dies_is_named_and_not_restarted_and_can_be_brought_back(up: Callable[..., Up]) -> None:
+def test_up_reports_a_dead_node_and_leaves_its_restart_to_the_user(up: Callable[..., Up]) -> None:
     running = up(free_base_port())
     nodes = running.wait_for("ready")["nodes"]
     os.kill(running.pids["n2"], signal.SIGKILL)
@@ -65,7 +65,7 @@ def test_a_node_that_dies_is_named_and_not_restarted_and_can_be_brought_back(up:
         node.stdout.close()
 
 
-def test_when_every_node_is_dead_up_ends_with_1(up: Callable[..., Up]) -> None:
+def test_up_exits_with_1_when_every_node_is_dead(up: Callable[..., Up]) -> None:
     running = up(free_base_port(), "--nodes", "2")
     running.wait_for("ready")
     for pid in running.pids.values():
@@ -94,7 +94,7 @@ def test_a_second_interrupt_kills_the_nodes(up: Callable[..., Up]) -> None:
     assert "n1: killed by SIGKILL" in running.log()
 
 
-def test_a_port_in_use_is_named_before_anything_is_made(tmp_path: Path) -> None:
+def test_up_reports_a_port_in_use_before_it_creates_any_file(tmp_path: Path) -> None:
     port = free_base_port()
     with socket.create_server(("127.0.0.1", port + 2)):
         done = run_cli("up", "--data", str(tmp_path / "data"), "--port", str(port))

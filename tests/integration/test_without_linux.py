@@ -58,7 +58,7 @@ def has_values(node: str) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("system", ["macos", "bare"])
-def test_a_cluster_serves_restarts_and_is_restored(
+def test_a_cluster_serves_restarts_and_restores_without_linux_only_calls(
     system: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     use_system(system, tmp_path, monkeypatch)

@@ -193,7 +193,7 @@ def test_each_node_of_up_is_a_host_with_its_workers(up: Callable[..., Up]) -> No
     assert get(nodes["n3.2"], "later") == b"too"
 
 
-def test_a_cluster_of_one_host_keeps_one_copy_and_more_on_different_workers_if_asked(up: Callable[..., Up]) -> None:
+def test_a_one_host_cluster_keeps_one_copy_or_several_on_different_workers_if_asked(up: Callable[..., Up]) -> None:
     port = free_base_port()
     nodes = up(port, "--nodes", "1", "--workers", "3").wait_for("ready")["nodes"]
     make_patient(range(port + 1, port + 4))

@@ -22,7 +22,7 @@ OTHER_WORDS = {
 
 
 @pytest.mark.parametrize("connect", ["none"], indirect=True)
-def test_errors_begin_with_the_words_of_redis(connect: Connect, caplog: pytest.LogCaptureFixture) -> None:
+def test_errors_begin_with_the_same_words_as_in_redis(connect: Connect, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("WARNING", "quorate.audit")
     redis, quorate = connect(2)
     compared, different = set(), {}

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.extended, pytest.mark.foreign, pytest.mark.needs("redi
 @pytest.mark.parametrize("connect", ["none"], indirect=True)
 @pytest.mark.parametrize("family", [geo, sorting], ids=["geo", "sorting"])
 @pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 12), marks=pytest.mark.slow)], ids=["few", "many"])
-def test_a_family_replies_as_in_redis(connect: Connect, family, seeds: range) -> None:
+def test_geo_and_sort_commands_reply_as_in_redis(connect: Connect, family, seeds: range) -> None:
     known = lines(family.COMMANDS + family.CONDITIONAL, family.WORDS)
     for seed in seeds:
         random = Random(seed)

@@ -62,7 +62,7 @@ def sides(redis: RedisProcess, caplog: pytest.LogCaptureFixture) -> Iterator[Sid
 
 
 @pytest.mark.parametrize("how", ["always writable", "alone", "in MULTI"])
-def test_random_commands_publish_the_events_of_redis(sides: Sides, how: str) -> None:
+def test_random_commands_publish_the_same_events_as_redis(sides: Sides, how: str) -> None:
     random, (ours, theirs) = Random(how), sides(serialised=how != "always writable")
     lines = LINES if how == "always writable" else [*LINES, *CONDITIONAL, *REDIS_8]
     names = set()
@@ -110,14 +110,14 @@ def story(size: int) -> list[list[bytes]]:
     return [line.encode().split() for line in text.split(";")]
 
 
-def test_the_story_has_every_write_command() -> None:
+def test_the_event_scenario_covers_every_write_command() -> None:
     writes = {one.name for one in ALL_COMMANDS.values() if "write" in one.flags and not one.name.startswith("kv.")}
     assert writes - {command[0].decode().lower() for command in story(1)} == {"eval", "evalsha", "fcall", "restore"}
 
 
 @pytest.mark.parametrize("size", [3, 3_000])
 @pytest.mark.parametrize("how", ["alone", "in MULTI", "in a script"])
-def test_each_write_command_publishes_the_events_of_redis(sides: Sides, how: str, size: int) -> None:
+def test_each_write_command_publishes_the_same_events_as_redis(sides: Sides, how: str, size: int) -> None:
     ours, theirs = sides(serialised=True)
     restore = [b"EVAL", b"redis.call('RESTORE', 'r', 0, redis.call('DUMP', 's'))", b"0"]
     first, *others = story(size)

@@ -42,7 +42,7 @@ def test_streams_reply_as_in_redis(connect: Connect, seeds: range) -> None:
 
 
 @pytest.mark.parametrize("connect", ["none"], indirect=True)
-def test_the_progress_of_groups_is_as_in_redis_while_nothing_is_removed(connect: Connect) -> None:
+def test_consumer_group_progress_matches_redis_while_no_entry_is_removed(connect: Connect) -> None:
     lines = [line for line in _LINES if not re.search("XDEL|XSETID|MAXLEN|MINID|ENTRIESREAD", line.text)]
     compared = {**COMPARED, b"XINFO": lambda redis, quorate: equal(without((), redis), without((), quorate))}
     for seed in range(2):

@@ -61,7 +61,7 @@ def play(history: list[Step], *, last_write_wins: bool) -> tuple[PureReplicas, l
 
 @law_settings
 @given(steps)
-def test_siblings_are_the_writes_that_the_exact_history_has_not_overwritten(history: list[Step]) -> None:
+def test_siblings_are_exactly_the_writes_that_no_later_write_has_seen(history: list[Step]) -> None:
     replicas, _ = play(history, last_write_wins=False)
     replicas.exchange_all()
     for store in replicas.stores:
@@ -154,7 +154,7 @@ def test_sync_unites_the_known_writes_and_the_overwritten_writes(a: Record, b: R
 
 @law_settings
 @given(clocks, clocks, st.integers(1, 5), st.integers(1, 6))
-def test_vectors_compare_and_join_as_the_sets_they_stand_for(
+def test_version_vectors_compare_and_join_like_the_sets_that_they_represent(
     left: VersionVector, right: VersionVector, actor: int, counter: int
 ) -> None:
     def events(clock: VersionVector) -> set[tuple[int, int]]:

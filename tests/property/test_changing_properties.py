@@ -71,7 +71,7 @@ def test_no_order_of_events_loses_a_write_while_n_r_and_w_change(
     ],
     ids=planted,
 )
-def test_each_mistake_in_changing_properties_is_found(mistakes: Mistakes, quorums: list[Quorum]) -> None:
+def test_each_planted_bug_in_changing_properties_is_found(mistakes: Mistakes, quorums: list[Quorum]) -> None:
     """With one filled replica, source or confirmation fewer, a read misses a write."""
     model = Model(chain(ALL, ALL), quorums, mistakes)
     assert any(explore(model, (version,), STATES_MAX)[0] for version in range(4))

@@ -57,7 +57,7 @@ def test_only_the_added_or_removed_member_is_sent(without: int) -> None:
         assert sum(len(replacement) for _, _, replacement in edits) < 200
 
 
-def test_more_changes_than_a_message_takes() -> None:
+def test_a_change_too_large_for_one_message_is_not_sent_as_edits() -> None:
     rows = [b"row %05d is %d long;" % (row, row * row * row) for row in range(9_000)]
     before = b"".join(rows)
     after = b"".join(row.upper() if number % 30 == 0 else row for number, row in enumerate(rows))

@@ -213,7 +213,7 @@ def assert_merges_alike(records: list[Record]) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_number_is_the_sum_of_the_increments_that_no_reset_has_seen(seed: int) -> None:
+def test_a_counter_is_the_sum_of_the_increments_that_no_reset_has_seen(seed: int) -> None:
     rng = random.Random(seed)
     for _ in range(HISTORIES):
         history = History(rng, lifetimes=False)
@@ -327,7 +327,7 @@ def test_a_rate_limiter_stays_small(lifetime_ms: int, elements_max: int, writers
 @pytest.mark.parametrize(
     ("pauses_ms", "delay_ms"), [((2, 2, 3, 7, 30), 950), ((700, 900, 4_000), SUPERSEDED_KEPT_MS), ((2, 90, 6_000), 950)]
 )
-def test_a_generation_stays_whole_until_a_longer_lifetime_must_have_arrived(
+def test_expired_elements_are_retained_until_any_ttl_extension_must_have_arrived(
     seed: int, apart_since_ms: int, pauses_ms: tuple[int, ...], delay_ms: int
 ) -> None:
     rng, here, now_ms = random.Random(seed), Replica(1, Rules(apart_since_ms=apart_since_ms)), 100_000
@@ -347,7 +347,7 @@ def test_a_generation_stays_whole_until_a_longer_lifetime_must_have_arrived(
         under_way.append((now_ms, number, there.record))
 
 
-def test_a_long_partition_keeps_the_generation_that_the_other_side_knows_and_few_others() -> None:
+def test_a_long_partition_retains_the_expired_value_that_the_other_side_knows_and_few_others() -> None:
     here, there = Replica(1, Rules()), Replica(2, Rules())
     here.write(1_000, Change(ADD, FIELDS[0], 1), Change(ASSIGN, EXPIRY, 1_010))
     there.record, here.rules.apart_since_ms = here.record, 1_001
@@ -438,7 +438,7 @@ def test_reset_markers_are_dropped_once_a_returned_replica_has_caught_up() -> No
     assert here.write(2_000 + CATCH_UP_MS, Change(CLEAR, b""))
 
 
-def test_a_lifetime_leaves_room_for_the_delete_that_follows() -> None:
+def test_a_ttl_change_leaves_room_in_the_record_for_the_following_delete() -> None:
     there, here, fields = with_too_many_counters()
     there.write(1_001, *[Change(REMOVE, field) for field in fields[:100]])
     here.record = there.record
@@ -458,7 +458,7 @@ def test_a_reset_stays_exact_however_late_the_other_side_returns() -> None:
     assert totals(got(sync(here.record, away.record), 1, 10 * RESETS_KEPT_MS))[FIELDS[0]] == 2
 
 
-def test_increments_that_the_second_release_gave_the_buckets_ttl_last_as_long_as_their_string() -> None:
+def test_increments_with_a_bucket_ttl_from_the_second_release_last_as_long_as_their_string() -> None:
     time = 1_000 << 16
     elements = tuple(
         Element(name, 1, 257, time + 1, value) for name, value in ((b"", None), (EXPIRY, -2_000), (COUNTER, -70))

@@ -68,7 +68,9 @@ def merge(into: StateTable, other: StateTable) -> None:
 
 @examples(40)
 @given(st.lists(states, max_size=12), st.lists(states, max_size=12), st.randoms(use_true_random=False))
-def test_the_merge_is_a_maximum(left: list[MemberState], right: list[MemberState], random: object) -> None:
+def test_merging_gossip_states_keeps_the_newest_of_each(
+    left: list[MemberState], right: list[MemberState], random: object
+) -> None:
     """Commutative, associative and idempotent, because it equals the maximum over all that was ever said."""
     expected = twin([*left, *right])
     shuffled = [*left, *right, *left]
@@ -89,7 +91,7 @@ def test_the_merge_is_a_maximum(left: list[MemberState], right: list[MemberState
 
 @examples(40)
 @given(st.lists(states, max_size=12), st.lists(states, max_size=12))
-def test_a_comparison_finds_what_each_side_lacks_and_little_else(
+def test_a_gossip_comparison_finds_what_each_side_lacks_and_little_else(
     left: list[MemberState], right: list[MemberState]
 ) -> None:
     here, there = table_of(left), table_of(right)
@@ -124,7 +126,9 @@ actions = st.one_of(
 
 @examples(20)
 @given(st.integers(0, 1_000), st.lists(actions, max_size=25))
-def test_all_nodes_converge_and_no_table_ever_goes_back(seed: int, history: list[tuple[str, int, int]]) -> None:
+def test_gossip_converges_on_all_nodes_and_versions_never_decrease(
+    seed: int, history: list[tuple[str, int, int]]
+) -> None:
     """Restarts and wiped disks with clocks that jump both ways, removals, changes, and a third of all messages lost."""
     cluster = GossipCluster(5, seed, loss=0.3)
     seen: dict[tuple[int, int], tuple[Key, object]] = {}
@@ -187,7 +191,9 @@ garbage = st.one_of(
 
 @examples(25)
 @given(st.lists(garbage, max_size=20))
-def test_garbage_is_not_stored_and_breaks_nothing(messages: list[GossipSyn | GossipDigest | GossipStates]) -> None:
+def test_invalid_gossip_is_not_stored_and_breaks_nothing(
+    messages: list[GossipSyn | GossipDigest | GossipStates],
+) -> None:
     gossip, peer = node(1, EVERYONE), node(2, EVERYONE)
     for message in messages:
         try:

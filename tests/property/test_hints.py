@@ -100,7 +100,7 @@ HintStoreMachine.TestCase.settings = examples(10, stateful_step_count=30)
 TestHintStore = HintStoreMachine.TestCase
 
 
-def test_packing_is_reversible_and_deterministic() -> None:
+def test_hint_encoding_round_trips_and_is_deterministic() -> None:
     for actor in (0, 1, (1 << 64) - 1):
         hint = Hint(3, actor, b"\x00" * 100)
         assert unpack_hint(b"\x00\x01k", pack_hint(b"\x00\x01k", hint)) == hint

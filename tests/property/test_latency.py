@@ -35,7 +35,7 @@ def test_the_estimate_converges_to_the_95th_percentile_from_any_start(
 
 @examples(10)
 @given(st.lists(st.floats(0.0, 60_000.0), max_size=500))
-def test_the_estimate_stays_positive_and_below_what_was_seen(samples: list[float]) -> None:
+def test_the_latency_estimate_stays_positive_and_below_the_largest_sample(samples: list[float]) -> None:
     quantile = LatencyQuantile(10.0)
     for sample in samples:
         quantile.observe(sample)
@@ -48,7 +48,7 @@ def test_the_estimate_stays_positive_and_below_what_was_seen(samples: list[float
     fraction=st.sampled_from([0.05, 0.1, 0.25, 0.5, 1.0]),
     most=st.integers(1, 20),
 )
-def test_extra_requests_never_exceed_their_share_plus_one_burst(
+def test_hedged_requests_never_exceed_their_share_plus_one_burst(
     actions: list[bool], fraction: float, most: int
 ) -> None:
     budget = TokenBudget(fraction, float(most))

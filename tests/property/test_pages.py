@@ -122,7 +122,7 @@ def test_several_edits_before_a_commit_store_all_pages_of_the_kept_trees(fanout:
 
 
 @pytest.mark.parametrize("other", [b"01", b"03"])
-def test_a_value_that_looks_like_another_row_stays_as_it_is(other: bytes):
+def test_a_value_that_looks_like_a_page_reference_is_stored_unchanged(other: bytes):
     rows = {key: row(key, b"v") for key in (b"%02d" % number for number in range(20))}
     rows[other] = row(other, msgspec.msgpack.encode(rows[b"02"]))
     pages, edit = PageSet(), {b"02": row(b"02", b"w")}
@@ -190,7 +190,7 @@ def adopted(pages: PageSet, record: Record, kind: bytes, event: tuple[int, int, 
 @examples(40)
 @given(steps, st.sampled_from([0, 3_000]), st.booleans())
 @pytest.mark.extended
-def test_writes_and_merges_of_pages_equal_those_of_elements(history: list[tuple], ttl_ms: int, apart: bool):
+def test_paged_collections_write_and_merge_like_inline_collections(history: list[tuple], ttl_ms: int, apart: bool):
     pages, now_ms, ticks = PageSet(), 1_000_000, count()
     plain, paged = [Record({}, [])] * 3, [Record({}, [])] * 3
     rules = Rules(ttl_ms, apart_since_ms=int(apart))
@@ -242,7 +242,7 @@ def test_an_incrementally_updated_selection_equals_a_new_one(history: list[tuple
 
 @examples(10)
 @given(writes, writes, writes | whole_keys)
-def test_a_rehearsal_merges_with_a_write_that_arrived_meanwhile(first: tuple, long: tuple, other: tuple):
+def test_a_prepared_page_merge_includes_a_write_that_arrived_meanwhile(first: tuple, long: tuple, other: tuple):
     pages, rules = PageSet(), Rules()
     base = written(pages, Record({}, []), first, 1, 1, rules)
     incremental = IncrementalWrite(base, long, (make_actor(1, 1), 3 << LOGICAL_BITS, 3), False)
@@ -255,7 +255,7 @@ def test_a_rehearsal_merges_with_a_write_that_arrived_meanwhile(first: tuple, lo
 
 
 @pytest.mark.parametrize(("apart_since_ms", "generations"), [(1, 9), (0, 6)])
-def test_pages_keep_the_same_expired_generations_as_elements(apart_since_ms: int, generations: int):
+def test_paged_and_inline_collections_retain_the_same_expired_elements(apart_since_ms: int, generations: int):
     """Those of the last ten seconds stay, and during a partition also the oldest."""
     pages, paged, plain = PageSet(), Record({}, []), Record({}, [])
     rules = Rules(1_000, apart_since_ms=apart_since_ms)

@@ -90,7 +90,7 @@ def test_a_handshake_ends_in_an_answer_or_a_refusal(body: bytes, role: Role) -> 
 
 @examples(40)
 @given(chunks, st.sampled_from(Role))
-def test_random_bytes_from_a_stranger_do_no_harm(pieces: list[bytes], role: Role) -> None:
+def test_random_bytes_from_an_unauthenticated_peer_do_no_harm(pieces: list[bytes], role: Role) -> None:
     endpoint = Endpoint(role)
     for piece in pieces:
         endpoint.receive(piece)
@@ -103,7 +103,7 @@ def test_random_bytes_from_a_stranger_do_no_harm(pieces: list[bytes], role: Role
 
 @examples(40)
 @given(mutations(frame(dialing_peer().start() or b"")), st.binary(max_size=100))
-def test_a_mutated_hello_from_a_stranger_does_no_harm(hello: bytes, rest: bytes) -> None:
+def test_a_mutated_hello_from_an_unauthenticated_peer_does_no_harm(hello: bytes, rest: bytes) -> None:
     endpoint = Endpoint()
     endpoint.receive(hello)
     endpoint.receive(rest)
@@ -175,7 +175,7 @@ def test_a_huge_length_is_refused_immediately_and_allocates_nothing(
     endpoint.check()
 
 
-def test_a_stranger_gets_only_a_small_frame_buffer() -> None:
+def test_an_unauthenticated_peer_gets_only_a_small_frame_buffer() -> None:
     endpoint = Endpoint()
     tracemalloc.start()
     try:

@@ -158,7 +158,7 @@ def _ignore(argument: object, durable: bool) -> None:
 
 @examples(50)
 @given(steps)
-def test_versions_and_contexts_are_those_of_the_exact_history(history: list[Step]) -> None:
+def test_versions_and_contexts_match_an_exact_causal_history(history: list[Step]) -> None:
     story = Story()
     for place in range(STORES):
         story.verify(place)

@@ -108,7 +108,7 @@ def test_a_range_returns_exactly_the_written_keys(
 )
 @example([("first",) * 3] * 2 + [("first", "absent", "first")] * 3, 8, 1, True, False)
 @example([("first", "absent", "first")] * 3 + [("first",) * 3] * 2, 8, 1, False, True)
-def test_replicas_that_differ_hide_no_key(
+def test_a_range_omits_no_key_when_replicas_differ(
     keys: list[Sequence[str]], limit: int, records_max: int, reverse: bool, values: bool
 ) -> None:
     cluster = SmallCluster(partitions=4)

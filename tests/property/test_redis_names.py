@@ -45,7 +45,7 @@ def scan_everything(session: Session, twin: dict[bytes, bytes]) -> set[bytes]:
 
 @examples(30)
 @given(st.lists(names, min_size=1, max_size=12), st.data())
-def test_redis_names_work_like_those_of_a_dict(sent: list[bytes], data: st.DataObject) -> None:
+def test_redis_key_names_map_to_bucket_and_key_without_collisions(sent: list[bytes], data: st.DataObject) -> None:
     session = Session()
     twin: dict[bytes, bytes] = {}
     for number, name in enumerate(sent):

@@ -74,7 +74,7 @@ def explained(judgement: RegisterVerdict) -> bool:
 
 @examples(100)
 @given(register_histories())
-def test_zones_and_search_agree_with_the_definition_where_values_are_unique(history: list[Operation]) -> None:
+def test_both_linearizability_checkers_agree_with_the_definition_for_unique_values(history: list[Operation]) -> None:
     expected = verdict(brute_force(history))
     for judgement in (check_zones(history), search(history)):
         assert judgement.verdict == expected
@@ -83,7 +83,7 @@ def test_zones_and_search_agree_with_the_definition_where_values_are_unique(hist
 
 @examples(100)
 @given(histories)
-def test_the_search_agrees_with_the_definition(history: list[Operation]) -> None:
+def test_the_linearizability_search_agrees_with_the_definition(history: list[Operation]) -> None:
     judgement = search(history)
     assert judgement.verdict == verdict(brute_force(history))
     assert explained(judgement)
@@ -105,7 +105,7 @@ def test_the_search_agrees_with_the_definition_on_nearly_linearizable_histories(
 
 @examples(50)
 @given(register_histories())
-def test_the_operations_that_a_zone_reports_contradict_each_other_on_their_own(history: list[Operation]) -> None:
+def test_the_operations_that_the_zone_checker_reports_are_a_violation_on_their_own(history: list[Operation]) -> None:
     """The explanation must be sufficient without the rest of the history."""
     judgement = check_zones(history)
     if judgement.verdict == NOT_LINEARIZABLE:
@@ -126,7 +126,7 @@ def test_histories_of_an_atomic_register_are_linearizable(seed: int, length: int
 
 @examples(30)
 @given(st.integers(0, 1 << 32), st.integers(0, 40))
-def test_zones_and_search_agree_on_long_histories_with_one_wrong_answer(seed: int, spread_us: int) -> None:
+def test_both_linearizability_checkers_agree_on_long_histories_with_one_wrong_answer(seed: int, spread_us: int) -> None:
     rng = random.Random(seed)
     history = atomic_history(rng, 30, spread_us=spread_us)
     reads = [index for index, operation in enumerate(history) if operation.kind == READ]

@@ -105,7 +105,7 @@ class Copies:
 @examples(30)
 @given(st.lists(rounds, min_size=1, max_size=5), st.sampled_from([SORTED_SET, HASH]))
 @pytest.mark.extended
-def test_every_increment_counts_as_with_marks_in_the_record(history: list[tuple], kind: bytes):
+def test_reset_markers_give_the_same_counts_in_trees_as_in_the_record(history: list[tuple], kind: bytes):
     copies = Copies()
     for step in SHARED:
         copies.do(kind, *step)
@@ -122,7 +122,7 @@ def counted(pages: PageSet, record: Record, now_ms: int, numbers: range = range(
     return written(pages, record, changes_of(HASH, "add", list(numbers), 5), 1, now_ms, Rules())
 
 
-def test_a_long_merge_that_goes_on_gets_the_checkpoints_of_a_later_lifetime():
+def test_a_long_running_merge_includes_the_checkpoints_of_a_later_ttl_change():
     copies = Copies()
     for step in [*SHARED, ("expire", 1, 1_000), ("add", 0, [1]), ("merge", 1, 0)]:
         copies.do(HASH, *step)
@@ -133,7 +133,7 @@ def test_a_long_merge_that_goes_on_gets_the_checkpoints_of_a_later_lifetime():
         copies.do(HASH, *step)
 
 
-def test_trees_stay_while_a_replica_is_away_and_no_merge_brings_dropped_ones_back():
+def test_reset_trees_are_kept_while_a_replica_is_away_and_stay_dropped_after_merges():
     pages, late_ms = PageSet(), RESETS_KEPT_MS + 10
     deleted = written(pages, counted(pages, Record({}, []), 1), DELETE, 2, 2, Rules())
     assign = changes_of(HASH, "assign", [0], 1)
@@ -144,7 +144,7 @@ def test_trees_stay_while_a_replica_is_away_and_no_merge_brings_dropped_ones_bac
     assert synced(pages, deleted, dropped) is dropped
 
 
-def test_a_tree_of_resets_survives_a_put_that_covers_it_without_holding_it():
+def test_a_reset_tree_survives_a_put_that_covers_its_version_but_lacks_the_tree():
     pages = PageSet()
     before = counted(pages, Record({}, []), 1)
     deleted = written(pages, before, DELETE, 2, 2, Rules())

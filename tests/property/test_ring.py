@@ -92,13 +92,13 @@ def test_the_ring_walk_equals_a_brute_force_model(
 
 @examples(10)
 @given(member_lists(), st.sampled_from([64, 256, 1024]), st.integers(1, 5))
-def test_a_first_ring_is_valid(members: list[Member], partitions: int, n: int) -> None:
+def test_a_newly_created_ring_is_valid(members: list[Member], partitions: int, n: int) -> None:
     check_ring(create_ring(CLUSTER, members, partitions, n), n)
 
 
 @examples(10)
 @given(changes(), st.sampled_from([64, 128, 512]), st.integers(1, 5))
-def test_a_change_moves_little_and_leaves_a_valid_ring(
+def test_a_membership_change_moves_few_partitions_and_leaves_a_valid_ring(
     change: tuple[list[Member], list[Member]], partitions: int, n: int
 ) -> None:
     before, after = change
@@ -111,7 +111,9 @@ def test_a_change_moves_little_and_leaves_a_valid_ring(
 
 @examples(10)
 @given(member_lists(), st.lists(member_lists(), min_size=1, max_size=4), st.integers(1, 4))
-def test_a_chain_of_changes_stays_within_bounds(start: list[Member], then: list[list[Member]], n: int) -> None:
+def test_a_series_of_membership_changes_keeps_the_ring_balanced(
+    start: list[Member], then: list[list[Member]], n: int
+) -> None:
     owners = create_ring(CLUSTER, start, 128, n).owners
     for members in then:
         previous, owners = owners, claim(owners, members, 128, n)
@@ -122,7 +124,7 @@ def test_a_chain_of_changes_stays_within_bounds(start: list[Member], then: list[
 
 @examples(10)
 @given(changes())
-def test_claim_depends_only_on_the_set_of_members(change: tuple[list[Member], list[Member]]) -> None:
+def test_partition_assignment_depends_only_on_the_set_of_members(change: tuple[list[Member], list[Member]]) -> None:
     """Whatever the order in which a node lists the members, it computes the same owners; and claim settles at once."""
     before, after = change
     previous = create_ring(CLUSTER, before, 128).owners
@@ -151,7 +153,7 @@ def test_replicas_are_balanced_as_evenly_as_tokens(sizes: range) -> None:
         assert 0.95 <= least <= most <= 1.05, f"{size} members: {least:.3f} to {most:.3f}"
 
 
-def test_uneven_zones_share_their_zones_load() -> None:
+def test_members_of_an_uneven_zone_share_its_load_evenly() -> None:
     """3, 2 and 2 members in three zones, one replica in each: a zone's load is given, and its members share it."""
     members = [make_member(number, number, number % 3, 1) for number in range(1, 8)]
     least, most = load_range(create_ring(CLUSTER, members, 1024).owners, members)
@@ -181,7 +183,7 @@ def three_passes(ring: Ring, walk: list[int]) -> list[int]:
 
 @examples(10)
 @given(member_lists(20), st.sampled_from([1, 2, 16, 32, 64, 128]), st.booleans(), st.data())
-def test_shared_walks_equal_walks_around_the_ring(
+def test_cached_preference_lists_equal_those_from_walking_the_ring(
     members: list[Member], partitions: int, apart: bool, data: st.DataObject
 ) -> None:
     """This includes members with few, distant tokens or none, queried in any order and in both ways."""

@@ -79,7 +79,7 @@ def test_no_order_of_events_loses_a_write(
         ([(1, 2), (3, 1)], [Quorum(2, 1, 2)]),
     ],
 )
-def test_no_order_of_events_loses_a_write_when_newcomers_connect_first(
+def test_no_order_of_events_loses_a_write_when_joining_nodes_connect_first(
     sets: list[tuple[int, ...]], quorums: list[Quorum]
 ) -> None:
     rings = chain(*sets, awaits=True)
@@ -105,7 +105,7 @@ def test_no_order_of_events_loses_a_write_when_newcomers_connect_first(
     ],
     ids=planted,
 )
-def test_each_planted_mistake_is_found(mistakes: Mistakes) -> None:
+def test_each_planted_bug_is_found(mistakes: Mistakes) -> None:
     """So every part of the rule is needed, down to the last confirmation and the last source."""
     model = Model(chain((1, 2, 3), (4, 1, 2)), DEFAULT, mistakes)
     assert any(explore(model, (version,), STATES_MAX)[0] for version in range(4))
@@ -138,7 +138,7 @@ def test_no_random_schedule_of_a_larger_cluster_loses_a_write() -> None:
 
 
 @pytest.mark.parametrize("mistakes", [Mistakes(one_source=True), Mistakes(confirmations_short=1)], ids=planted)
-def test_random_schedules_find_mistakes_too(mistakes: Mistakes) -> None:
+def test_random_schedules_also_find_the_planted_bugs(mistakes: Mistakes) -> None:
     rng = Random(6)
     model = Model(chain((1, 2, 3), (4, 1, 2), (4, 1, 5)), DEFAULT, mistakes)
     assert any(wander(model, (rng.randrange(7),), rng, 200)[0] for _ in range(3_000))
@@ -167,7 +167,7 @@ def test_a_dead_member_is_awaited_where_needed_unless_it_is_declared_stopped() -
 
 @examples(150)
 @given(st.data())
-def test_may_advance_equals_its_definition(data: st.DataObject) -> None:
+def test_the_check_for_advancing_a_plan_matches_its_definition(data: st.DataObject) -> None:
     """READ_OLD waits while W nodes of the side before could acknowledge by the older ring, READ_NEW while R could
     answer by it."""
     n = data.draw(st.integers(1, 4))
@@ -202,7 +202,7 @@ def test_may_advance_equals_its_definition(data: st.DataObject) -> None:
 
 @examples(150)
 @given(st.data())
-def test_a_filled_copy_has_met_every_write_quorum(data: st.DataObject) -> None:
+def test_a_filled_replica_has_read_from_every_possible_write_quorum(data: st.DataObject) -> None:
     n = data.draw(st.integers(1, 5))
     w = data.draw(st.integers(1, n))
     before = tuple(range(1, n + 1))
@@ -224,7 +224,7 @@ def test_a_filled_copy_has_met_every_write_quorum(data: st.DataObject) -> None:
 
 @examples(200)
 @given(st.data())
-def test_the_joint_tally_equals_a_brute_force_count(data: st.DataObject) -> None:
+def test_the_joint_quorum_count_equals_a_brute_force_count(data: st.DataObject) -> None:
     sides = [(1, 2, 3), (4, 1, 2)]
     needed = data.draw(st.integers(1, 3))
     asked = {node: node for node in (1, 2, 3, 4)}
@@ -333,7 +333,7 @@ def test_placements_are_correct_in_every_stage(seed: int) -> None:
 
 @examples(20)
 @given(st.integers(0, 10**9), st.sampled_from([DEFAULT, Quorum(3, 1, 3), Quorum(2, 2, 1)]))
-def test_real_plans_lose_nothing(seed: int, quorum: Quorum) -> None:
+def test_plans_from_the_real_planner_lose_no_write(seed: int, quorum: Quorum) -> None:
     rng = Random(seed)
     rings = versions(rng, 2, [quorum])
     finished = False

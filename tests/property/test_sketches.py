@@ -13,7 +13,7 @@ from quorate.values.elements.elements import HYPERLOGLOG
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_reset_keeps_the_later_elements(seed: int) -> None:
+def test_a_hyperloglog_reset_keeps_elements_added_later(seed: int) -> None:
     rng = random.Random(seed)
     events = [[b"%d" % rng.randrange(30_000) for _ in range(rng.choice((0, 1, 5, 2_000)))] for _ in range(40)]
     sketch = Sketch(registers_of(events[0]), 1, 0, 0)

@@ -138,7 +138,7 @@ def test_sampled_trials_agree_with_a_brute_force_count(others: int) -> None:
             assert mixed == pytest.approx((1 + (n - 1) * share) / n, abs=2e-6)
 
 
-def test_two_replicas_and_an_exponential_delay_give_the_closed_form() -> None:
+def test_the_estimate_matches_the_closed_form_for_two_replicas_with_exponential_delay() -> None:
     """With n = 2 and r = w = 1, a read elsewhere misses the write while that is in flight: exp(-t / mean)."""
     mean = 4.0
     slow: Draw = lambda chance: -mean * math.log(1.0 - chance)  # noqa: E731
@@ -167,7 +167,7 @@ def test_identical_replicas_get_identical_estimates() -> None:
 
 
 @given(st.integers(1, 6), st.integers(0, 1 << 32))
-def test_shares_never_fall_with_time_r_or_w(n: int, seed: int) -> None:
+def test_the_fresh_read_probability_never_falls_as_time_r_or_w_grows(n: int, seed: int) -> None:
     rng = random.Random(seed)
 
     def link() -> Link:
@@ -196,7 +196,9 @@ def test_every_duration_falls_into_a_histogram_bucket(milliseconds: float) -> No
 
 
 @given(st.lists(st.floats(0.02, 5_000), min_size=1, max_size=60), st.floats(0, 0.999999))
-def test_a_draw_is_the_quantile_of_the_samples_within_its_bucket(samples: list[float], chance: float) -> None:
+def test_a_sampled_delay_is_the_quantile_of_the_samples_within_its_histogram_bucket(
+    samples: list[float], chance: float
+) -> None:
     counts = [0] * BUCKETS
     for sample in samples:
         counts[bucket_of(sample)] += 1
@@ -270,7 +272,7 @@ def test_a_read_waits_for_the_slowest_replica_that_it_asks() -> None:
     assert trials.read_waits[2][long] == 1_000
 
 
-def test_a_share_is_no_more_precise_than_its_sample_size_allows() -> None:
+def test_a_probability_is_no_more_precise_than_its_sample_size_allows() -> None:
     trials = Trials(one_of(0.0), [[Link(one_of(0.0), one_of(0.0))]], random.Random(1).random)
     trials.run(300)
     assert resolution(trials, 1_000_000) == 0.01

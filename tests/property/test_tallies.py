@@ -43,7 +43,7 @@ DIGESTS = {"absent": 0, "x": 11, "y": 22}
 
 @examples(30)
 @given(needed=st.integers(1, 5), asked=st.integers(1, 5), history=answers)
-def test_a_get_is_done_when_r_answers_are_explained_and_fails_only_when_r_cannot_be(
+def test_a_get_succeeds_with_r_consistent_answers_and_fails_only_when_that_is_impossible(
     needed: int, asked: int, history: list[tuple[int, str, bool]]
 ) -> None:
     tally = GetTally(needed, list(REPLICAS[:asked]), list(REPLICAS[asked:]))

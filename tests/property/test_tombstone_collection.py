@@ -48,7 +48,9 @@ def is_dead(sibling: Sibling, horizon_ms: int) -> bool:
 
 @examples(30)
 @given(records=replicated(), horizon_ms=st.integers(0, 16))
-def test_only_dead_siblings_are_removed_and_the_clock_stays(records: list[Record], horizon_ms: int) -> None:
+def test_collection_removes_only_dead_siblings_and_keeps_the_version_vector(
+    records: list[Record], horizon_ms: int
+) -> None:
     for record in records:
         living = [sibling for sibling in record.siblings if not is_dead(sibling, horizon_ms)]
         left = collected(record, horizon_ms)
@@ -93,7 +95,7 @@ def test_collecting_revives_no_value(records: list[Record], horizon_ms: int) -> 
 
 @examples(30)
 @given(records=replicated())
-def test_every_older_version_is_from_before_the_latest_sibling(records: list[Record]) -> None:
+def test_every_replaced_version_is_older_than_the_latest_sibling(records: list[Record]) -> None:
     """The horizon relies on this: if all siblings of a record predate it, so does everything that the clock covers."""
     for record in records:
         latest = max(sibling.time for sibling in record.siblings)
@@ -103,7 +105,7 @@ def test_every_older_version_is_from_before_the_latest_sibling(records: list[Rec
                     assert sibling.time <= latest
 
 
-def test_an_expiry_from_a_clock_that_is_behind_does_not_make_a_value_older_than_its_event() -> None:
+def test_an_expiry_from_a_slow_clock_does_not_backdate_a_value() -> None:
     assert dead_since_ms(Sibling(1, 1, 100 << 16, b"v", expiry_ms=7)) == 100
     assert dead_since_ms(Sibling(1, 1, 100 << 16, b"v", expiry_ms=700)) == 700
     assert dead_since_ms(Sibling(1, 1, 100 << 16, b"v")) == NEVER
@@ -112,7 +114,7 @@ def test_an_expiry_from_a_clock_that_is_behind_does_not_make_a_value_older_than_
 
 @examples(30)
 @given(records=replicated(), horizon_ms=st.integers(0, 16))
-def test_no_collected_write_is_as_late_as_the_stamp(records: list[Record], horizon_ms: int) -> None:
+def test_every_collected_write_is_earlier_than_the_collection_timestamp(records: list[Record], horizon_ms: int) -> None:
     """A restored store may keep a copy with any later event, because that cannot have been collected since."""
     for record in records:
         if collected(record, horizon_ms) is None:
@@ -262,7 +264,7 @@ def test_without_the_quiet_time_a_late_read_repair_revives_a_deleted_value() -> 
     happens(World(quiet_ms=FLIGHT_MS + 1), waiting)
 
 
-def test_with_only_a_majoritys_proof_a_lagging_replica_revives_a_deleted_value() -> None:
+def test_collecting_after_only_a_majority_confirms_lets_a_lagging_replica_revive_a_value() -> None:
     two_agree = [*LAGGARD, (SEND, 0, 0, 0), (DELIVER, 0, 1, 1), (PROVE, 0, 0, 0), (TICK, 0, 0, 1), (TICK, 0, 0, 0)]
     removed = [(COLLECT, 0, 0, 0), (COLLECT, 0, 0, 0), (EXCHANGE, 0, 0, 0)]
     with pytest.raises(AssertionError, match="a deleted value is back"):
@@ -270,7 +272,7 @@ def test_with_only_a_majoritys_proof_a_lagging_replica_revives_a_deleted_value()
     happens(World(FLIGHT_MS + 1), [*two_agree, *removed])
 
 
-def test_with_only_the_replicas_proof_a_hint_revives_a_deleted_value() -> None:
+def test_collecting_without_checking_hints_lets_a_hint_revive_a_deleted_value() -> None:
     kept = [(TICK, 0, 0, 0), (PUT, 0, 0, 0), (EXCHANGE, 0, 0, 0), (TICK, 0, 0, 0), (DELETE, 0, 0, 0)]
     proven = [(EXCHANGE, 0, 0, 0), (TICK, 0, 0, 3), (TICK, 0, 0, 0), (PROVE, 0, 0, 0), (TICK, 0, 0, 1), (TICK, 0, 0, 0)]
     with pytest.raises(AssertionError, match="a deleted value is back"):

@@ -225,7 +225,9 @@ TestTrees = pytest.mark.extended(TreesMachine.TestCase)
     st.sampled_from([16, 32, 256, 1024]),
 )
 @examples(10)
-def test_a_forest_equals_its_separate_trees(writes: list[tuple[int, bytes, int]], leaf_count: int) -> None:
+def test_a_forest_of_hash_trees_equals_the_trees_built_separately(
+    writes: list[tuple[int, bytes, int]], leaf_count: int
+) -> None:
     forest = Forest(4, leaf_count)
     trees = [HashTree(leaf_count) for _ in range(4)]
     leaves = [[0] * leaf_count for _ in range(4)]

@@ -24,7 +24,7 @@ def run_example(name, *arguments, given="", release=PREVIOUS, **variables):
     return done.stdout
 
 
-def test_all_examples_are_run():
+def test_the_tests_cover_every_released_example():
     assert {path.stem for path in EXAMPLES.glob("*.py")} == {
         "cart_partition",
         "cart_story",

@@ -26,7 +26,7 @@ def check_keys(nodes, node):
         assert [db.get(key).decode() for key in KEYS] == KEYS
 
 
-def test_overwrites_and_locks_outlive_the_ballots_of_level_9(nodes):
+def test_overwrites_and_locks_survive_the_migration_from_level_9_ballots(nodes):
     nodes.found(PREVIOUS, 3, founder=THIRD)
     write_keys(nodes)
     nodes.stop(3, kill=True)  # Its keys get other proposers, and so higher ballots.

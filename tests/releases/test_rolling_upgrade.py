@@ -78,7 +78,7 @@ class Writers:
 
 
 @pytest.mark.timeout(600)  # It restarts nodes about ten times, which is slow while CI compiles.
-def test_a_rolling_upgrade_and_the_way_back_lose_nothing(nodes):
+def test_a_rolling_upgrade_and_a_rollback_lose_no_data(nodes):
     def restart(node, release):
         nodes.stop(node)
         writers.wait_for_writes(*(other for other in NODES if other != node))
@@ -150,7 +150,7 @@ def test_the_previous_release_reads_all_that_this_version_stores_until_the_level
     contents.check_changes(nodes)
 
 
-def test_after_the_raise_the_previous_release_is_refused(nodes):
+def test_the_previous_release_is_refused_after_the_feature_level_is_raised(nodes):
     nodes.found(CURRENT, 1, founder=PREVIOUS)
     assert nodes.ask("KV.LEVEL", "RAISE")["feature_level"] == FEATURE_LEVEL_MAX
     nodes.launch_candidate(PREVIOUS, 2)

@@ -39,7 +39,7 @@ CLUSTER_IN_CI = Origin(PREVIOUS, 9, THIRD)
 @pytest.mark.parametrize(
     "origin", [pytest.param(one, marks=() if one == CLUSTER_IN_CI else pytest.mark.slow) for one in ORIGINS], ids=str
 )
-def test_a_cluster_opens_after_a_full_stop(nodes, origin):
+def test_data_of_each_release_opens_after_a_full_cluster_stop(nodes, origin):
     """n4 is stopped first and misses writes, and n3 is killed."""
     release = origin.release
     nodes.found(release, 3, origin.founder)
@@ -119,7 +119,7 @@ def check_old_node_is_kept_out(nodes, node, release):
     [pytest.param(one, marks=() if one.release == one.founder else pytest.mark.slow) for one in ORIGINS],
     ids=str,
 )
-def test_the_directory_the_exports_and_the_backup_of_a_node_open(nodes, origin):
+def test_data_directories_exports_and_backups_of_each_release_open(nodes, origin):
     """The node is killed, and so is its migration."""
     release = origin.release
 
@@ -161,7 +161,7 @@ def test_the_directory_the_exports_and_the_backup_of_a_node_open(nodes, origin):
 
 
 @pytest.mark.slow
-def test_the_command_line_keeps_keys_apart_that_begin_with_the_default_bucket(nodes):
+def test_the_command_line_distinguishes_keys_that_begin_with_the_default_buckets_name(nodes):
     nodes.found(CURRENT, 1, founder=FIRST)
     values = {"x": "plain", "default:x": "prefixed"}
     for key, value in values.items():

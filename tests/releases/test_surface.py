@@ -203,7 +203,7 @@ def test_old_programs_work_against_new_nodes(
     assert not problems, problems
 
 
-def test_a_setting_lets_the_first_command_line_read_from_a_new_cluster(tmp_path: Path) -> None:
+def test_a_setting_lets_the_first_releases_cli_read_from_a_new_cluster(tmp_path: Path) -> None:
     with closing(Deployment(tmp_path / "cluster")) as new:
         new.launch(CURRENT, 1, settings="kv_get_elements = 3\npartitions = 16")
         new.wait_ready(1)
@@ -212,7 +212,7 @@ def test_a_setting_lets_the_first_command_line_read_from_a_new_cluster(tmp_path:
 
 
 @pytest.mark.slow
-def test_result_files_of_bench_pass_between_releases(
+def test_bench_result_files_are_compatible_between_releases(
     release: Release, nodes: Nodes, surface_of: Callable[[Release], Facts], tmp_path: Path
 ) -> None:
     if "command / quorate / bench / compare" not in surface_of(release):
@@ -233,7 +233,7 @@ def test_result_files_of_bench_pass_between_releases(
         assert phase.latencies_us().total() == sum(kind.count for kind in phase.report.operations.values())
 
 
-def test_changes_count_as_breaks_and_additions_do_not() -> None:
+def test_the_interface_comparison_flags_changes_but_not_additions() -> None:
     def facts(function: Callable[..., Any]) -> Facts:
         return dict(surface_probe.signature(function))
 

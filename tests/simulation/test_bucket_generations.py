@@ -19,7 +19,7 @@ def test_reads_see_one_version_of_a_bucket_under_faults(seed: int) -> None:
 
 
 @pytest.mark.extended
-def test_a_late_reply_to_an_earlier_order_does_not_end_the_live_edition() -> None:
+def test_a_late_reply_to_an_earlier_bucket_operation_does_not_end_the_live_generation() -> None:
     """With this seed, a retry of the first round's delete is answered while the second round's swap is undecided."""
     options = SimOptions(workload="buckets", seconds=6, slow_reads=True, faults=(*KINDS, *HOST_KINDS))
     assert run(4200284, options).violations == []
@@ -36,7 +36,7 @@ def test_a_late_reply_to_an_earlier_order_does_not_end_the_live_edition() -> Non
         ([], 45, False),
     ],
 )
-def test_the_model_allows_a_value_only_while_its_edition_is_live(
+def test_the_model_allows_a_value_only_while_its_bucket_generation_is_live(
     values: list[bytes], at_us: int, explained: bool
 ) -> None:
     periods = [Period(0, 0, 20), Period(1, 10, 40), Period(0, 30)]

@@ -18,7 +18,7 @@ def run_story() -> str:
 
 
 @pytest.mark.slow
-def test_the_cart_story() -> None:
+def test_a_shopping_cart_keeps_all_changes_through_the_scripted_faults() -> None:
     """An article is removed, and then the whole cart is deleted, each while a replica is away. The replica returns, and
     once more from an old copy of its disk, after the tombstone was collected everywhere; nothing comes back."""
     output = run_story()

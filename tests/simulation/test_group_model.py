@@ -169,7 +169,7 @@ def test_a_scenario_fails_only_with_its_planted_bug(bug):
         play(SCENES[bug], bug)
 
 
-def test_a_floor_may_pass_entries_that_no_message_has_called_durable():
+def test_the_log_floor_may_pass_entries_that_were_never_reported_as_durable():
     """Nodes 0 and 1 each learn as leaders that an entry is durable, and apply it without telling anyone."""
     scene = Scene(Node)
     scene.write()

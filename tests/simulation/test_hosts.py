@@ -27,7 +27,7 @@ def run_until_it_occurs(what, options):
 @pytest.mark.parametrize(
     ("workload", "kind"), [(workload, kind) for workload in WORKLOADS for kind in (BLACKOUT, REBOOT_TWO, SLOW_HOST)]
 )
-def test_a_fault_of_hosts_occurs_and_harms_nothing(workload, kind):
+def test_each_host_fault_occurs_and_causes_no_violation(workload, kind):
     seconds = 30 if workload == "mixed" else 8
     run_until_it_occurs(kind, SimOptions(workload=workload, seconds=seconds, regions=1, faults=(kind,)))
 

@@ -17,7 +17,7 @@ ROUGH = SimOptions(
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)  # 28 simulations, on a machine that may be busy.
-def test_memberships_change_and_nothing_is_lost() -> None:
+def test_membership_changes_lose_no_data() -> None:
     reached: dict[str, int] = {}
     for options, seeds in ((CALM, 20), (ROUGH, 8)):
         for seed in range(seeds):

@@ -50,7 +50,7 @@ CAUGHT_BY = {
 
 @pytest.mark.parametrize("seed", tiers(range(40), default=1))
 @pytest.mark.extended
-def test_the_model_allows_what_the_cluster_does(seed: int) -> None:
+def test_the_mixed_workload_behaves_as_the_model_allows(seed: int) -> None:
     outcome = run(seed, MIXED)
     assert outcome.violations == [], replay_command(seed, MIXED)
     assert outcome.operations["put ok"] > 10
@@ -76,7 +76,7 @@ def test_two_processes_produce_the_same_run() -> None:
 
 
 @pytest.mark.extended
-def test_the_report_counts_the_pairs_of_features_that_met(tmp_path) -> None:
+def test_the_report_counts_the_pairs_of_features_that_interacted(tmp_path) -> None:
     report = tmp_path / "report.json"
     arguments = "--workload mixed --features counter,expire,lww --seed 1 --runs 2 --seconds 20 --jobs 1 --report"
     result = CliRunner().invoke(sim_command, [*arguments.split(), str(report)], standalone_mode=False)
@@ -84,7 +84,7 @@ def test_the_report_counts_the_pairs_of_features_that_met(tmp_path) -> None:
     assert set(json.loads(report.read_text())["pairs"]) == {"counter + lww", "counter + expire", "lww + expire"}
 
 
-def test_every_hunted_bug_of_the_data_model_has_a_seed() -> None:
+def test_every_searchable_planted_bug_of_the_data_model_has_a_known_seed() -> None:
     assert CAUGHT_BY.keys() == {name for name, one in hunted().items() if one.options.workload == "mixed"}
 
 

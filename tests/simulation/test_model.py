@@ -244,7 +244,7 @@ STORIES = {
 
 
 @pytest.mark.parametrize("name", STORIES)
-def test_the_last_reply_is_checked(name: str) -> None:
+def test_the_model_checks_the_last_reply_too(name: str) -> None:
     conflicts, (*before, last), right, wrong = STORIES[name]
     verdicts = {reply: allowed(conflicts, [*before, f"{last} → {reply}"]) for reply in (*right, *wrong)}
     assert verdicts == {**dict.fromkeys(right, True), **dict.fromkeys(wrong, False)}
@@ -279,7 +279,7 @@ def test_a_getdel_that_finds_nothing_removes_nothing() -> None:
     assert not allowed("siblings", [*before, "3 200-201: GET → None"])
 
 
-def test_a_rename_that_uncovers_a_hidden_value_restarts_only_the_buckets_ttl() -> None:
+def test_a_rename_that_reveals_a_hidden_sibling_restarts_only_the_buckets_ttl() -> None:
     collided = ["1 1-1 eu: INCRBY 5 → 5", "1 2-2 us: SADD a → 1"]
     renamed = "3 50-50: RENAME twin → 'OK'"
     counter = "3 60-60: KV.GET → [('5', 'application/json', {})]"
@@ -330,7 +330,9 @@ def test_a_put_does_not_outlive_a_context_that_covers_it(conflicts: str, write: 
 @pytest.mark.parametrize(
     "write", ["DEL → 1", "PEXPIREAT 1 → 1", "PEXPIRE 900 → 1", "GETEX PX 900 → 'a'", "APPEND b → 2"]
 )
-def test_a_put_comes_after_a_write_that_read_it_only_until_it_is_answered(conflicts: str, put: str, write: str) -> None:
+def test_a_put_may_be_ordered_after_a_write_that_read_it_only_until_it_is_answered(
+    conflicts: str, put: str, write: str
+) -> None:
     def undone(put_ended: int) -> list[str]:
         raced = [f"2 3-{put_ended}: {put}", f"2 5-8: {write}"]
         return ["1 1-2: twin SET a → 'OK'", *raced, "3 20-21: KV.GET → [('a', '', 0)]"]
@@ -356,7 +358,7 @@ def test_a_value_that_was_popped_during_its_put_does_not_return(conflicts: str, 
 
 
 @pytest.mark.parametrize("take", ["GETDEL", "GETSET b"])
-def test_a_put_can_return_after_a_change_of_its_lifetime_but_not_after_it_was_taken(take: str) -> None:
+def test_a_put_can_reappear_after_a_ttl_change_but_not_after_a_pop(take: str) -> None:
     raced = ["1 1-9: SET a → 'OK'", "1 2-3: PEXPIRE 900 → 1", "1 4-5: PEXPIRETIME → 902"]
     assert allowed("siblings", [*raced, "2 20-21: PEXPIRETIME → -1"])
     assert not allowed("siblings", [*raced, f"1 6-7: {take} → 'a'", "2 20-21: GET → 'a'"])
@@ -372,14 +374,14 @@ def test_only_one_region_pops_a_value(conflicts: str) -> None:
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("take", ["GETSET 0", "GETDEL"])
-def test_only_one_region_returns_an_increment(conflicts: str, take: str) -> None:
+def test_only_one_regions_getdel_returns_an_increment(conflicts: str, take: str) -> None:
     drained = ["1 1-2 eu: INCRBY 50 → 50", "2 3-4 eu: GETSET 0 → '50'"]
     assert allowed(conflicts, [*drained, f"2 3-4 us: {take} → '0'"])
     assert not allowed(conflicts, [*drained, f"2 3-4 us: {take} → '50'"])
 
 
 @pytest.mark.parametrize("delete", ["DEL → 1", "PEXPIREAT 1 → 1"])
-def test_a_delete_can_be_seen_to_have_missed_one_sibling_only_until_it_is_answered(delete: str) -> None:
+def test_a_delete_may_leave_a_sibling_visible_only_until_it_is_answered(delete: str) -> None:
     puts = ["1 1-2: KV.GET @1 → []", "1 3-4: KV.PUT a CTX @1 → 'OK'", "1 5-6: KV.PUT b CTX @1 → 'OK'"]
     one = "KV.GET → [('b', '', 0)]"
     assert allowed("siblings", [*puts, f"1 7-20: {delete}", f"1 8-9: {one}"])
@@ -397,7 +399,7 @@ def test_a_delete_can_be_seen_to_have_missed_one_sibling_only_until_it_is_answer
         ("HSET a 5 → 1", "HSET a 2 → 1", "[({{'a': '{}'}}, 'hash', {})]"),
     ],
 )
-def test_an_addition_shows_the_lifetime_of_a_concurrently_deleted_key_only_until_it_is_answered(
+def test_an_add_may_show_the_ttl_of_a_concurrently_deleted_key_only_until_it_is_answered(
     conflicts: str, delete: str, old: str, new: str, rows: str
 ) -> None:
     def shows(end: int, read: str = "14-15", value: int = 2) -> bool:
@@ -411,7 +413,7 @@ def test_an_addition_shows_the_lifetime_of_a_concurrently_deleted_key_only_until
     assert not shows(903, value=7), "the deleted increment does not return"
 
 
-def test_a_context_is_refused_only_if_totals_can_be_missing_and_then_changes_nothing() -> None:
+def test_a_context_may_be_refused_only_if_counter_totals_may_be_missing() -> None:
     read = ["1 1-2 eu: HINCRBY a 5 → 5", "1 3-4 eu: KV.GET @1 → [({'a': '5'}, 'hash', 0)]"]
     here, elsewhere = (f"1 7-8 {region}: KV.DEL CTX @1 → no totals" for region in ("eu", "us"))
     grown = [*read, "1 5-6 eu: HINCRBY a 1 → 6", here]
@@ -462,7 +464,7 @@ def test_getex_gives_its_lifetime_only_to_the_value_that_it_returns() -> None:
     assert 1005 in ends("SET 7 KEEPTTL", "5")
 
 
-def test_a_later_change_of_an_edit_beats_one_that_a_delete_has_dropped() -> None:
+def test_a_later_ttl_change_beats_one_that_a_delete_has_dropped() -> None:
     raced = [
         *("1 1-2 eu: SET a → 'OK'", "2 3-4 eu: PERSIST → 0", "2 5-6 eu: DEL → 1", "2 7-8 us: APPEND b → 2"),
         "2 9-10 eu: PEXPIREAT 1000 → 1",
@@ -471,7 +473,9 @@ def test_a_later_change_of_an_edit_beats_one_that_a_delete_has_dropped() -> None
 
 
 @pytest.mark.parametrize(("count", "is_allowed"), [(1, True), (3, False)])
-def test_a_change_from_none_is_explained_although_the_wide_search_gives_up(count, is_allowed, monkeypatch) -> None:
+def test_a_conversion_from_conflicts_none_is_accepted_although_the_full_search_gives_up(
+    count, is_allowed, monkeypatch
+) -> None:
     def operation(began: int, reply: int, *command: str) -> Operation:
         times = {"began_us": 1000 * began, "ended_us": 1000 * began + 500, "clock": Moment(began, began + 1)}
         return Operation((command,), [reply], round=1, conflicts=("none", "siblings"), ttls_ms={"key": 0}, **times)

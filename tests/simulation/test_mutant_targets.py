@@ -68,7 +68,7 @@ def check(plant):
 
 
 @pytest.mark.parametrize("name", sorted(mutants()))
-def test_a_planted_bug_fits_its_target(name):
+def test_each_planted_bug_still_applies_to_the_code_that_it_patches(name):
     check(mutants()[name].plant)
 
 

@@ -77,7 +77,7 @@ def test_a_planted_bug_is_found(name: str) -> None:
     assert found.seed == first + found.caught_at - 1
 
 
-def test_every_bug_that_is_not_hunted_is_caught_by_a_scenario() -> None:
+def test_every_bug_without_a_seed_search_is_caught_by_a_scenario() -> None:
     sources = [path.read_text() for path in Path(__file__).parents[1].rglob("test_*.py")]
     in_scenarios = {name for source in sources for name in re.findall(r'with caught\("([a-z-]+)"\)', source)}
     assert mutants().keys() - hunted().keys() - in_scenarios == set()
@@ -92,7 +92,7 @@ SET_UPS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", SET_UPS, ids=SET_UPS.values())
-def test_the_setup_of_a_hunt_passes_without_its_bug(options: SimOptions) -> None:
+def test_the_workload_of_a_bug_search_passes_without_the_bug(options: SimOptions) -> None:
     assert run(FIRST_SEED, options).violations == []
 
 
@@ -193,7 +193,7 @@ def test_only_the_checks_that_a_mutant_names_count() -> None:
 
 
 @pytest.mark.extended
-def test_a_hunt_stops_after_its_seeds_and_reports_its_progress() -> None:
+def test_a_bug_search_stops_after_its_seeds_and_reports_its_progress() -> None:
     told: list[int] = []
     harmless = Mutant("fsync-is-skipped", "None.", ("no such check",), SimOptions(seconds=1, faults=()), "", "", print)
     found = hunt(harmless, range(5, 8), on_progress=told.append)
@@ -201,7 +201,7 @@ def test_a_hunt_stops_after_its_seeds_and_reports_its_progress() -> None:
 
 
 @pytest.mark.slow
-def test_hunts_use_separate_seeds_and_their_median_counts_failures_to_find() -> None:
+def test_bug_searches_use_separate_seeds_and_their_median_includes_failed_searches() -> None:
     mutant = named("replicas-acknowledge-and-store-nothing")
     found = search_ranges(mutant, 2, seeds_max=5)
     assert [one.seed - (one.caught_at or 0) + 1 for one in found] == [1, 100_001]

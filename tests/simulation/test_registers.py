@@ -17,7 +17,7 @@ FIRST_SEED = 2_000_000
 
 @pytest.mark.parametrize("offsets", tiers([range(1), range(1, 10), range(10, 20), range(20, 30)], default=1), ids=str)
 @pytest.mark.extended
-def test_keys_are_linearizable(offsets: range) -> None:
+def test_conflicts_none_keys_are_linearizable(offsets: range) -> None:
     reached: dict[str, int] = {}
     for seed in [FIRST_SEED + offset for offset in offsets]:
         outcome = run(seed, OPTIONS)

@@ -125,7 +125,7 @@ def test_a_new_disk_serves_no_bucket_before_it_knows_its_properties() -> None:
     assert isinstance(answers[0], PutResult)
 
 
-def test_a_fallback_whose_sync_outlasts_the_put_keeps_whole_hints() -> None:
+def test_a_fallback_keeps_complete_hints_if_its_sync_outlasts_the_put() -> None:
     """The put ended before its sync did. The record that was sent afterwards was empty, and so were its hints."""
     story = Story(nodes=5, durability="fsync")
     key = story.key_without_replica(4)

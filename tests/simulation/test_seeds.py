@@ -37,7 +37,7 @@ STATES = {
 
 @pytest.mark.parametrize("seed", tiers(range(3), extended=1))
 @pytest.mark.parametrize("nodes", [1, 2, 3, pytest.param(9, marks=pytest.mark.slow)])
-def test_other_cluster_sizes_pass(nodes: int, seed: int) -> None:
+def test_simulations_with_other_cluster_sizes_pass(nodes: int, seed: int) -> None:
     options = SimOptions(nodes=nodes, seconds=10, faults=KINDS if nodes > 2 else ("kill", "restart", "pause"))
     outcome = run(seed, options)
     assert outcome.violations == [], replay_command(seed, options)
@@ -91,7 +91,7 @@ def test_different_seeds_choose_different_clusters_and_clients() -> None:
     assert choose(Streams(1), SimOptions(clients=2)).clients == 2, "what the options name is not drawn"
 
 
-def test_members_share_hosts_and_replicas_do_not(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_members_share_hosts_but_replicas_of_a_key_do_not(monkeypatch: pytest.MonkeyPatch) -> None:
     """Checks the placement of the real replicas, and of those that a choice which ignores hosts would give."""
     ring = staged(make_ring(6, 3, Layout(members_on_host=2, zones=2)))
     assert len({member.host for member in ring.members}) == 3

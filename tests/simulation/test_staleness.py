@@ -105,7 +105,7 @@ def alike() -> Cluster:
 
 
 @pytest.mark.parametrize("after_ms", tiers(AFTER_MS, extended=1))
-def test_reads_of_one_replica_see_a_put_as_often_as_predicted(alike: Cluster, after_ms: float) -> None:
+def test_reads_with_r_1_see_a_put_as_often_as_predicted(alike: Cluster, after_ms: float) -> None:
     told, seen = alike.predicted(1, 1, after_ms), alike.observed(1, 1, after_ms)
     truth = 0.0 if after_ms <= 0.5 else 1.0 - math.exp(-(after_ms - 0.5) / 4.0)
     assert seen == pytest.approx(truth, abs=TOLERANCE)
@@ -125,13 +125,13 @@ def test_the_prediction_holds_for_larger_quorums_that_do_not_overlap(
 
 @pytest.mark.parametrize(("r", "w"), [(2, 2), (1, 3), (3, 1)])
 @pytest.mark.slow
-def test_quorums_that_overlap_miss_nothing(alike: Cluster, r: int, w: int) -> None:
+def test_overlapping_quorums_never_give_a_stale_read(alike: Cluster, r: int, w: int) -> None:
     assert alike.elements[r, w]["certain"]
     assert alike.observed(r, w, 0.0) == 1.0
 
 
 @pytest.mark.slow
-def test_a_link_that_is_slow_in_one_direction_shows_in_the_tail() -> None:
+def test_a_link_that_is_slow_in_one_direction_raises_the_tail_of_the_staleness_estimate() -> None:
     """The link from node 1 to node 3 is ten times as slow as the way back. The age of replies reveals the direction."""
     cluster = Cluster({**every_link(0.5, 1.0), (1, 3): (0.5, 10.0)})
     for after_ms in (2.0, 10.0):

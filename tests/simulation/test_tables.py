@@ -13,13 +13,13 @@ OPTIONS = SimOptions(workload="tables", seconds=6)
 
 @pytest.mark.parametrize("seed", tiers([6, 1, 2, 3, 4], default=1))
 @pytest.mark.extended
-def test_a_seed_passes(seed: int) -> None:
+def test_the_table_workload_passes_its_checks(seed: int) -> None:
     outcome = run(seed, OPTIONS)
     assert outcome.violations == []
     assert outcome.operations["sums checked"] and outcome.operations["feed changes"]
 
 
 @pytest.mark.slow
-def test_a_seed_repeats_exactly() -> None:
+def test_the_table_workload_is_deterministic() -> None:
     options = SimOptions(workload="tables", seconds=2, nodes=3, regions=1)
     assert run(7, options) == run(7, options)

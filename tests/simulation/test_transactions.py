@@ -21,7 +21,7 @@ USABLE_AGAIN_US = 2_000_000
 
 @pytest.mark.parametrize("seed", tiers(range(1, 41), default=1))
 @pytest.mark.extended
-def test_a_seed_passes(seed: int) -> None:
+def test_the_transaction_workload_passes_its_checks(seed: int) -> None:
     assert run(seed, OPTIONS).violations == []
 
 
@@ -50,7 +50,7 @@ def test_without_faults_every_request_has_a_known_outcome() -> None:
 
 
 @pytest.mark.extended
-def test_a_seed_repeats_exactly() -> None:
+def test_the_transaction_workload_is_deterministic() -> None:
     options = SimOptions(workload="transactions", seconds=3)
     results = []
     for state in (1, 2):

@@ -76,7 +76,7 @@ def test_increments_count_once_and_unknown_ones_at_most_once() -> None:
     assert doubled.violations() == ["has 2 increments of client 0, and there were 0 to 1, in the end"]
 
 
-def test_members_stay_and_removed_ones_do_not_return() -> None:
+def test_the_checker_requires_added_members_to_stay_and_removed_ones_not_to_return() -> None:
     add, remove = Change(ASSIGN, SET + b"m1"), Change(REMOVE, SET + b"m1")
     assert Past(SET).has(add, 1, 2, stored=False).violations() == ["lacks b'sm1', in the end"]
     assert Past(SET).has(add, 1, 2).has(remove, 3, 4, stored=False).violations() == ["has b'sm1', in the end"]
@@ -95,7 +95,7 @@ def test_fields_have_the_value_that_was_written_last() -> None:
     assert late.violations() == ["has b'1' in b'hm1', which was never written, in the end"]
 
 
-def test_reads_are_checked_until_a_legitimate_loss() -> None:
+def test_reads_are_checked_until_a_data_loss_that_the_guarantees_allow() -> None:
     past = Past(COUNTER).has(Change(ADD, COUNTER, 1), 1, 2)
     past.elements.reads.append(ElementReadEntry(past.key, 3, 4, 0, {}, {}))
     assert past.violations() == ["has 0 increments of client 0, and there were 1 to 1, read from 3 to 4 µs"]

@@ -53,7 +53,7 @@ def test_delete_removes_the_current_value(shared_cluster: Cluster) -> None:
     assert shared_cluster.output("get", "tour", "carol") == b"newer"
 
 
-def test_any_bytes_travel_through_files_and_pipes(shared_cluster: Cluster, tmp_path: Path) -> None:
+def test_arbitrary_bytes_round_trip_through_files_and_pipes(shared_cluster: Cluster, tmp_path: Path) -> None:
     body = bytes(range(256)) * 40
     (tmp_path / "picture.png").write_bytes(body)
     shared_cluster.output("put", "files", "a", "--file", str(tmp_path / "picture.png"))
@@ -78,7 +78,7 @@ def test_keys_come_from_all_partitions_and_all_pages(shared_cluster: Cluster) ->
     assert json.loads(shared_cluster.output("keys", "many", "--limit", "1", "--json"))["key"] in names
 
 
-def test_where_names_the_replicas_and_what_they_hold(shared_cluster: Cluster) -> None:
+def test_the_where_command_shows_the_replicas_and_their_values(shared_cluster: Cluster) -> None:
     shared_cluster.output("put", "tour", "where", "x")
 
     def states() -> list[str]:

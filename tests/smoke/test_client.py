@@ -50,7 +50,7 @@ def test_a_key_can_be_absent_deleted_and_created_again(db: quorate.Client) -> No
     assert bucket.get("k").value == 2
 
 
-def test_two_writers_with_one_context_leave_two_siblings_and_a_merge_one(db: quorate.Client) -> None:
+def test_two_writers_with_one_context_leave_two_siblings_that_a_merge_resolves(db: quorate.Client) -> None:
     carts = db.bucket("carts")
     context = carts.put("alice", {"milk": 1})
     carts.put("alice", {"milk": 1, "tea": 1}, context=context)

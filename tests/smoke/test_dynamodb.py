@@ -30,7 +30,7 @@ def wait_for_table(cluster: Cluster, node: int) -> None:
     eventually(f"n{node} has the table", exists)
 
 
-def test_resources_paginators_waiters_and_the_batch_writer(shared_cluster: Cluster) -> None:
+def test_boto3_resources_paginators_waiters_and_the_batch_writer_work(shared_cluster: Cluster) -> None:
     resource = SESSION.resource("dynamodb", **options(shared_cluster))
     more = {"GlobalSecondaryIndexes": [index("by_g", "g")], **STREAM}
     table = resource.create_table(**definition({"pk": "S", "sk": "N", "g": "S"}, **more))

@@ -65,7 +65,7 @@ def test_zipfian_folds_hashed_ranks_onto_the_keys(keys: int, ranks: int) -> None
     assert sum(abs(a - b) for a, b in zip(shares, law, strict=True)) / 2 < 0.07
 
 
-def test_the_hottest_keys_are_as_hot_as_those_of_ycsb() -> None:
+def test_the_hottest_keys_are_as_frequent_as_in_ycsb() -> None:
     """Over 10^10 ranks the first two have 3.8% and 1.9% of all requests, however many keys there are."""
     keys = 20_000
     counts = Counter(islice(zipfian(keys, Random(4)), DRAWS))
@@ -79,7 +79,7 @@ def test_the_hottest_keys_are_as_hot_as_those_of_ycsb() -> None:
     assert pytest.approx(head + rest, rel=1e-4) == ZETA
 
 
-def test_a_random_number_just_below_one_leads_to_a_key() -> None:
+def test_a_random_number_just_below_one_selects_a_valid_key() -> None:
     class Highest(Random):
         def random(self) -> float:
             return 1 - 2**-53

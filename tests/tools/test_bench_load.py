@@ -140,7 +140,7 @@ def test_arrivals_beyond_the_limit_fail_and_use_no_memory(monkeypatch: pytest.Mo
     assert report["failed_puts"] >= 30
 
 
-def test_processes_write_each_key_once_and_then_use_all() -> None:
+def test_load_processes_write_each_key_once_and_then_use_all_keys() -> None:
     bucket = FakeBucket()
 
     async def bench() -> None:
@@ -155,7 +155,7 @@ def test_processes_write_each_key_once_and_then_use_all() -> None:
     assert min(bucket.versions.values()) > 1
 
 
-def test_checked_processes_have_keys_of_their_own() -> None:
+def test_verifying_load_processes_use_separate_keys() -> None:
     """Two writers of one key could not tell which of their puts a get has to return."""
     bucket = FakeBucket()
 
@@ -169,7 +169,7 @@ def test_checked_processes_have_keys_of_their_own() -> None:
     assert set(bucket.versions) == {b"user%012d" % number for number in range(1, 50, 3)}
 
 
-def test_a_lost_put_is_a_stale_read_and_a_lost_key() -> None:
+def test_a_lost_put_is_reported_as_a_stale_read_and_a_lost_key() -> None:
     class Forgetful(FakeBucket):
         async def get(self, key: bytes) -> Any:
             got = await super().get(key)
@@ -196,7 +196,7 @@ def test_each_process_gets_its_own_share_of_the_load() -> None:
 
 
 @pytest.mark.parametrize("reads", [50.0, 95.0])
-def test_mixed_has_the_share_of_gets_that_was_asked_for(reads: float) -> None:
+def test_the_mixed_workload_has_the_requested_share_of_gets(reads: float) -> None:
     next_operation = Bench(FakeBucket(), Load(keys=5, reads=reads))._operations("mixed")
     counts = Counter(next_operation()[0] for _ in range(20_000))
     assert counts["get"] / counts.total() == pytest.approx(reads / 100, abs=0.02)

@@ -80,7 +80,7 @@ def test_loading_and_running_can_be_separate(bench: Bench) -> None:
     assert bench("--workload", "c", "--phases", "run", *FEW)[0]["errors"] == {}
 
 
-def test_the_latest_keys_are_the_most_popular() -> None:
+def test_the_latest_distribution_favours_the_newest_keys() -> None:
     keys = list(range(100))
     positions = latest(keys, Random(1))
     assert [place for place, _ in Counter(islice(positions, 5000)).most_common(2)] == [99, 98]
@@ -100,7 +100,7 @@ def test_contradictory_options_are_refused(words: str, cluster: FakeCluster) -> 
     assert cluster.buckets == {}
 
 
-def test_two_runs_are_compared(bench: Bench, capfd: pytest.CaptureFixture[str]) -> None:
+def test_two_result_files_can_be_compared(bench: Bench, capfd: pytest.CaptureFixture[str]) -> None:
     printed = bench("--workload", "mixed,put", "--rate", "500", "--output", "a.json", "--password", "hidden", *FEW)
     bench("--workload", "mixed", "--rate", "1000", "--output", "b.json", "--processes", "2", *FEW)
     assert [phase["report"] for phase in json.loads(Path("a.json").read_text())["phases"]] == printed
@@ -136,7 +136,9 @@ def test_a_plot_without_matplotlib_names_the_extra(
 
 
 @pytest.mark.parametrize(("old", "new"), [('"format": 1', '"format": 2'), ("HISTF", "HISTFx"), ("{", "[")])
-def test_other_files_are_refused(bench: Bench, old: str, new: str, capfd: pytest.CaptureFixture[str]) -> None:
+def test_files_that_are_not_bench_results_are_refused(
+    bench: Bench, old: str, new: str, capfd: pytest.CaptureFixture[str]
+) -> None:
     bench("--workload", "get", "--output", "a.json", *FEW)
     Path("b.json").write_text(Path("a.json").read_text().replace(old, new))
     assert run(["bench", "compare", "a.json", "b.json"]) == 1

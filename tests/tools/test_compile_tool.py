@@ -164,7 +164,7 @@ def press_ctrl_c(process: subprocess.Popen[str]) -> str:
     return last_line(process)
 
 
-def test_after_ctrl_c_the_compiler_goes_on_as_reported(checkout: Checkout) -> None:
+def test_the_compiler_continues_after_ctrl_c_as_the_message_says(checkout: Checkout) -> None:
     process, first = checkout.run()
     assert "being compiled" in first
     checkout.wait_begun()
@@ -196,7 +196,7 @@ def test_a_run_reports_a_compiler_that_has_ended(checkout: Checkout, order: str,
     assert process.returncode == signal.SIGTERM, "the cluster has received the signal"
 
 
-def test_a_failing_background_build_is_tried_only_once(checkout: Checkout) -> None:
+def test_a_failing_background_build_is_not_retried(checkout: Checkout) -> None:
     process = checkout.compile()
     checkout.wait_begun()
     checkout.go_on.write_text("fail")

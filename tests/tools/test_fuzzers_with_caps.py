@@ -10,7 +10,7 @@ import pytest
 
 @pytest.mark.extended
 @pytest.mark.parametrize(("target", "messages"), [("lua", 250), ("dynamodb", 25)])
-def test_no_input_ends_or_stalls_the_process(target, messages):
+def test_no_fuzzed_input_crashes_or_stalls_the_process(target, messages):
     command = [sys.executable, "-m", "quorate_testing.fuzz", target, "--messages", str(messages), "--seed", "1"]
     run = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False)
     assert run.returncode == 0, run.stdout + run.stderr

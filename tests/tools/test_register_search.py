@@ -97,7 +97,7 @@ BAD_CAS = {
 
 
 @pytest.mark.parametrize("history", [*GOOD.values(), *GOOD_CAS.values()], ids=[*GOOD, *GOOD_CAS])
-def test_a_good_history_is_linearizable(history: list[Operation]) -> None:
+def test_the_search_accepts_a_linearizable_history(history: list[Operation]) -> None:
     assert search(history).verdict == LINEARIZABLE
     assert search(history[::-1]).verdict == LINEARIZABLE
 
@@ -130,14 +130,14 @@ def test_a_search_that_reaches_its_bound_is_undecided() -> None:
     assert "500 states" in judgement.explanation
 
 
-def test_memoization_reduces_orders_to_sets() -> None:
+def test_memoization_visits_each_set_of_operations_once() -> None:
     """Eight overlapping writes have 40,320 orders, but only 8 · 2⁷ pairs of a finished set and its last write."""
     judgement = search(hard(8))
     assert judgement.verdict == NOT_LINEARIZABLE
     assert 128 < judgement.states <= 8 * 2**7 + 1
 
 
-def test_reads_cost_no_states() -> None:
+def test_reads_add_no_search_states() -> None:
     history = [write(1, 0, 1), *(read(1, 2, 100) for _ in range(200)), write(2, 101, 102)]
     judgement = search(history)
     assert judgement.verdict == LINEARIZABLE

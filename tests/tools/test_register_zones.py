@@ -20,7 +20,7 @@ from tests.tools.register_histories import BAD, GOOD, read, write
 
 
 @pytest.mark.parametrize("history", GOOD.values(), ids=GOOD)
-def test_a_good_history_is_linearizable(history: list[Operation]) -> None:
+def test_the_zone_checker_accepts_a_linearizable_history(history: list[Operation]) -> None:
     assert check_zones(history) == RegisterVerdict(LINEARIZABLE)
     assert check_zones(history[::-1]) == RegisterVerdict(LINEARIZABLE), "however it is listed"
 
@@ -45,7 +45,7 @@ def test_the_explanation_names_the_two_values_and_their_times() -> None:
 @pytest.mark.parametrize(
     "odd", [Operation(CAS, 2, 2, 3, expected=1), write(1, 5, 6)], ids=["compare-and-set", "a value written twice"]
 )
-def test_a_history_that_zones_cannot_check_stays_undecided(odd: Operation) -> None:
+def test_a_history_that_the_zone_checker_cannot_check_stays_undecided(odd: Operation) -> None:
     judgement = check_zones([write(1, 0, 1), odd])
     assert judgement.verdict == UNDECIDED
     assert odd in judgement.offenders

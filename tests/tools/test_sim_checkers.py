@@ -321,7 +321,7 @@ def test_an_unsynced_write_is_not_a_durable_copy() -> None:
     assert lab.copies.count(KEY, (A, 1), strict=False) == 1
 
 
-def test_a_disk_may_be_lost_if_a_hint_elsewhere_has_its_data_unless_the_hint_is_for_it() -> None:
+def test_the_simulator_may_wipe_a_disk_whose_data_is_in_a_hint_for_another_node() -> None:
     lab = Disks(synced=False)
     lab.store(2, FIRST)
     assert not lab.may_lose(2)
@@ -335,7 +335,7 @@ def test_a_disk_may_be_lost_if_a_hint_elsewhere_has_its_data_unless_the_hint_is_
     assert lab.may_lose(2, others_too=True)
 
 
-def test_the_holder_of_the_only_copy_may_not_lose_its_unsynced_hint() -> None:
+def test_the_simulator_does_not_drop_an_unsynced_hint_that_is_the_only_copy() -> None:
     lab = Disks(synced=False)
     lab.hint(4, 2, FIRST)
     assert not lab.may_lose(4, wiped=False)

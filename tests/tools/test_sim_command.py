@@ -150,7 +150,7 @@ def test_the_smallest_failing_run_is_shown_with_its_command() -> None:
 
 
 @pytest.mark.extended
-def test_a_report_is_one_document(tmp_path: Path) -> None:
+def test_the_report_is_one_json_document(tmp_path: Path) -> None:
     report = tmp_path / "build" / "sim.json"
     result = invoke("--seed", "5", "--runs", "3", "--jobs", "1", "--report", str(report), *QUICK)
     assert result.return_value == 0 and "cluster-hours" in result.output
@@ -160,7 +160,7 @@ def test_a_report_is_one_document(tmp_path: Path) -> None:
     assert summary.operations["put ok"].runs == 3 and summary.operations["put ok"].times > 20
 
 
-def test_runs_that_prove_little_are_pointed_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_runs_with_too_little_activity_are_flagged(monkeypatch: pytest.MonkeyPatch) -> None:
     def batch(seeds: range, options: SimOptions, jobs: int) -> Iterator[Outcome]:
         for seed in seeds:
             yield Outcome(seed, "0" * 32, 1, 1, "os", {"put ok": 60 if seed else 1}, {"kill": 1}, [], {"hints_kept": 1})

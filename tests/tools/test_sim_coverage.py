@@ -59,7 +59,7 @@ def summary_of(*outcomes: Outcome, options: SimOptions = OPTIONS) -> Summary:
         (None, None, None, ""),
     ],
 )
-def test_a_run_that_proves_nothing_is_reported_with_its_reason(
+def test_a_run_with_too_little_activity_is_reported_with_the_reason(
     operations: dict[str, int] | None, faults: dict[str, int] | None, reached: dict[str, int] | None, reason: str
 ) -> None:
     outcome = outcome_of(7, operations, faults, reached)
@@ -77,7 +77,7 @@ def test_only_faults_that_happened_count_as_injected() -> None:
     assert injected({"kill": 2, "kill withheld": 5, "heal": 1, "wipe": 1}) == 3
 
 
-def test_a_state_is_reached_by_any_of_its_counters() -> None:
+def test_a_coverage_state_is_reached_by_any_of_its_counters() -> None:
     assert states_of(outcome_of(reached={"forwards_repeated": 2, "forwards_taken_over": 1, "hints_kept": 0})) == {
         "a forward is taken over or repeated": 3
     }
@@ -92,7 +92,7 @@ def test_a_long_batch_reports_which_states_it_missed() -> None:
     assert unreached((), LONG_BATCH_RUNS, OPTIONS) == list(EXPECTED)
 
 
-def test_a_summary_adds_up() -> None:
+def test_the_summary_totals_match_its_runs() -> None:
     lost, odd = Violation(Check.LOST_WRITE, "lost"), Violation(Check.WRITE_QUORUM, "odd")
     first = outcome_of(1, {"put ok": 60, "put repeated": 2}, {"kill": 1}, {"reads_hedged": 2})
     second = outcome_of(2, {"put ok": 50}, {"kill": 2, "wipe": 0}, {"reads_hedged": 0}, [lost, odd, lost])

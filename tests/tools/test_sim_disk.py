@@ -58,7 +58,7 @@ def test_power_loss_keeps_what_was_synced_and_a_prefix_of_the_rest(
     assert sorted(contents(lab.disk)) == lab.disk.keys[Space.DATA]
 
 
-def test_every_length_of_the_lost_tail_occurs() -> None:
+def test_a_power_loss_can_drop_any_number_of_unsynced_writes() -> None:
     lengths = set()
     for seed in range(40):
         lab = SimLab(seed)

@@ -64,7 +64,7 @@ def test_operator_actions_and_long_absences_can_be_left_out_too() -> None:
 
 
 @pytest.mark.extended
-def test_a_fault_that_is_withheld_has_not_occurred() -> None:
+def test_a_skipped_fault_is_not_counted_as_injected() -> None:
     """A single node holds the only copy, so its disk is never wiped."""
     outcome = run(2, SimOptions(nodes=1, seconds=12, faults=("wipe",)))
     assert outcome.faults["wipe withheld"] >= 1 and outcome.occurred == []

@@ -39,7 +39,7 @@ def test_the_later_ttl_change_wins_and_of_two_concurrent_ones_the_longer_ttl() -
     assert checks(check_lifetimes(history(0, 1), KEY, record({A: 1}, once))) == ["life"]
 
 
-def test_nothing_is_checked_after_a_legitimate_loss() -> None:
+def test_ttls_are_not_checked_after_a_data_loss_that_the_guarantees_allow() -> None:
     lossy = history(700, 1)
     lossy.losses_us.append(9)
     assert check_lifetimes(lossy, KEY, FIRST) == []

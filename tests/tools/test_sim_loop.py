@@ -38,7 +38,7 @@ def test_call_soon_runs_after_callbacks_that_are_already_due() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 50), st.booleans()), max_size=30))
-def test_order_is_that_of_a_stable_sort(timers: list[tuple[int, bool]]) -> None:
+def test_callbacks_run_in_stable_order_of_their_deadlines(timers: list[tuple[int, bool]]) -> None:
     loop = VirtualLoop()
     ran: list[int] = []
     for number, (time_us, cancelled) in enumerate(timers):
@@ -73,7 +73,7 @@ def test_a_paused_process_catches_up_in_order() -> None:
     assert ran == [("a", 50_000), ("b", 50_000)]
 
 
-def test_a_fuse_burns_between_two_turns_of_one_moment() -> None:
+def test_a_scheduled_crash_can_occur_between_two_loop_turns_of_the_same_instant() -> None:
     loop = VirtualLoop()
     process = Process(loop)
     ran: list[str] = []
@@ -84,7 +84,7 @@ def test_a_fuse_burns_between_two_turns_of_one_moment() -> None:
     assert ran == ["a"]
 
 
-def test_a_fuse_that_spares_the_process_keeps_its_callbacks_in_order() -> None:
+def test_a_scheduled_crash_that_is_skipped_keeps_the_callbacks_in_order() -> None:
     loop = VirtualLoop()
     process = Process(loop)
     ran: list[str] = []
@@ -109,7 +109,7 @@ def test_a_timer_is_never_early_by_the_clock_of_its_own_machine(rate: float, del
     assert rang[0] - started_ms < delay_ms + 0.01
 
 
-def test_a_jump_moves_the_wall_clock_only() -> None:
+def test_a_clock_jump_moves_only_the_wall_clock() -> None:
     loop = VirtualLoop()
     clock = MachineClock(loop, 1.0, 40.0, 7.0)
     assert (clock.wall_ms(), clock.monotonic_ms()) == (WALL_START_MS + 40, 7.0)

@@ -152,7 +152,7 @@ def test_frames_keep_their_order_unless_the_link_reorders() -> None:
     assert sorted(shuffled) == list(range(50))
 
 
-def test_a_lossy_link_loses_and_a_duplicating_one_repeats() -> None:
+def test_a_lossy_link_drops_frames_and_a_duplicating_link_repeats_them() -> None:
     lab = Lab()
     lab.network.links[1, 2].loss = 0.5
     lab.network.links[2, 1].duplication = 0.5
@@ -296,7 +296,7 @@ def test_a_new_member_that_only_one_side_knows_can_connect() -> None:
     assert lab.transports[1].connected(3) and lab.transports[3].connected(1)
 
 
-def test_an_unknown_number_that_is_not_a_new_members_cannot_connect() -> None:
+def test_an_unknown_node_number_cannot_connect_unless_it_is_a_new_member() -> None:
     lab = Lab(nodes=3)
     with_members(lab, 3, (1, 3))
     lab.run(2_000)

@@ -11,7 +11,7 @@ def draws(rng: SeededRng, count: int = 20) -> list[float]:
     return [rng.random() for _ in range(count)]
 
 
-def test_a_stream_depends_on_seed_and_path_alone() -> None:
+def test_a_random_stream_depends_only_on_its_seed_and_path() -> None:
     assert draws(Streams(1).stream("link", 1, 2)) == draws(Streams(1).stream("link", 1, 2))
     others = [Streams(2).stream("link", 1, 2), Streams(1).stream("link", 2, 1), Streams(1).stream("link")]
     assert all(draws(other) != draws(Streams(1).stream("link", 1, 2)) for other in others)

@@ -76,7 +76,7 @@ def test_an_anomaly_is_found(name: str) -> None:
     assert kind in [anomaly.kind for anomaly in anomalies(history)]
 
 
-def test_a_cycle_is_shown_without_the_transactions_around_it() -> None:
+def test_a_dependency_cycle_is_reported_without_unrelated_transactions() -> None:
     bystanders = [did(Append("z", number), at=(11, 12)) for number in range(1, 30)]
     (anomaly,) = anomalies([did(X1), *bystanders, did(saw("x"), at=LATER)])
     assert "append 1 to x" in anomaly.evidence and "x is []" in anomaly.evidence and "to z" not in anomaly.evidence

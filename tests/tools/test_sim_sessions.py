@@ -318,7 +318,7 @@ def told(violation: Violation) -> tuple[str, int]:
 
 
 @pytest.mark.parametrize("seed", range(250))
-def test_the_findings_match_the_definition(seed: int) -> None:
+def test_the_session_checkers_findings_match_the_definition(seed: int) -> None:
     """Random histories, most of which violate the guarantees in some way."""
     rng = random.Random(seed)
     counters = {A: 0, B: 0}

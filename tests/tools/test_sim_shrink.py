@@ -52,7 +52,7 @@ class World:
     st.integers(1, 3),
 )
 @pytest.mark.extended
-def test_only_the_faults_that_the_bug_needs_are_left(
+def test_shrinking_keeps_only_the_faults_that_the_bug_needs(
     world: tuple[int, set[int]], begins_s: float, clients: int
 ) -> None:
     faults, needed = world
@@ -84,20 +84,20 @@ def test_the_number_of_parallel_runs_does_not_change_the_result() -> None:
     assert Shrinker(world.run(options), options, eager).shrink() == lazily
 
 
-def test_a_run_that_passes_cannot_be_made_smaller() -> None:
+def test_a_passing_run_cannot_be_shrunk() -> None:
     with pytest.raises(AssertionError, match="only a failing run"):
         Shrinker(Outcome(1, "", 0, 0, "os", {}, {}, []), SimOptions(), World(1, ()).evaluate)
 
 
 @given(st.sets(st.builds("{}{}".format, st.sampled_from(["f", "m", "d", "j"]), st.integers(0, 30))))
-def test_ranges_of_names_are_read_back(names: set[str]) -> None:
+def test_ranges_of_fault_names_round_trip(names: set[str]) -> None:
     text = format_fault_ranges(names)
     assert set(parse_fault_ranges(text)) == names
     assert len(names) < 2 or text.count(",") < len(names)
 
 
 @pytest.mark.extended
-def test_ranges_are_short_and_wrong_ones_are_refused() -> None:
+def test_fault_name_ranges_are_compact_and_invalid_ones_are_refused() -> None:
     assert format_fault_ranges(["f1", "f3", "f2", "m2", "f7"]) == "f1-f3,f7,m2"
     assert parse_fault_ranges("f1-3, m2,,odd") == ("f1", "f2", "f3", "m2", "odd")
     with pytest.raises(CallerError, match="empty range"):

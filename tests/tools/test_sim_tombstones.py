@@ -65,7 +65,7 @@ def test_an_outdated_replica_forbids_a_removal() -> None:
     assert world.remove(1) == [Check.TOMBSTONES]
 
 
-def test_an_empty_replica_that_never_removed_anything_forbids_a_removal() -> None:
+def test_an_empty_replica_that_never_collected_a_tombstone_forbids_its_removal() -> None:
     world = World()
     world.known[3] = {}
     assert world.remove(1) == [Check.TOMBSTONES]
@@ -84,7 +84,7 @@ def test_live_or_recently_deleted_values_may_not_be_removed() -> None:
     assert World().remove(1, Record({A: 2}, [value(A, 2, b"x", expiry_ms=99)])) == []
 
 
-def test_a_dead_sibling_may_leave_a_record_without_any_proof() -> None:
+def test_a_dead_sibling_may_be_dropped_from_a_record_without_confirmation() -> None:
     world = World()
     world.known[2] = {}
     both = Record({A: 2, B: 1}, [tombstone(A, 2, 20), value(B, 1, b"y")])
@@ -176,7 +176,7 @@ def test_a_read_need_not_include_values_collected_before_it_ended() -> None:
         assert checks(check_quorum_reads(history, observer, 3, world.tombstones)) == expected
 
 
-def test_a_damaged_copy_excuses_reads_of_its_key_only() -> None:
+def test_a_damaged_copy_exempts_only_reads_of_its_own_key_from_the_check() -> None:
     observer = observed(FIRST)
     for lost, expected in ((KEY, []), (KEY + b"2", [Check.STALE_READ])):
         history = History([put(b"one", {A: 1})], [ReadEntry(KEY, 2, 100, 110, {}, [])], key_losses_us={lost: [50]})

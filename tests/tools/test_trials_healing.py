@@ -28,7 +28,7 @@ def repair(monkeypatch: pytest.MonkeyPatch, *peers: dict[str, str]) -> int:
     return asyncio.run(healing.repair(Node(), ""))
 
 
-def test_a_peer_that_reconnects_is_compared(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_healing_step_compares_a_peer_that_reconnects(monkeypatch: pytest.MonkeyPatch) -> None:
     lost = {"state": "given up", "reason": "the connection was lost"}
     assert repair(monkeypatch, lost, {"state": "unreachable"}, {"state": "done"}) == 3
 

@@ -75,7 +75,7 @@ def checks(replay: Replay) -> list[str]:
     return [violation.check for violation in replay.violations]
 
 
-def test_dots_and_contents_are_learnt(disks: Disks) -> None:
+def test_the_replay_learns_the_dots_and_contents_of_writes(disks: Disks) -> None:
     disks.store(1)
     disks.store(2)
     replay = disks.replay(acked(2))
@@ -91,7 +91,7 @@ def test_an_acknowledgement_needs_w_nodes(disks: Disks) -> None:
     assert checks(disks.replay(acked(2))) == [Check.WRITE_QUORUM]
 
 
-def test_what_comes_after_the_acknowledgement_does_not_count_for_it(disks: Disks) -> None:
+def test_a_copy_stored_after_the_acknowledgement_does_not_count_for_it(disks: Disks) -> None:
     disks.store(1)
     write = WriteEntry(0, KEY, b"one", operation=9, w=2, acks=[Ack(0, now_us(), {ACTOR: 1})])
     while now_us() <= write.acks[0].completed_us:
@@ -119,14 +119,14 @@ def test_a_record_on_a_node_that_is_no_replica_does_not_count(disks: Disks) -> N
     assert checks(disks.replay(acked(2, strict=False))) == [Check.WRITE_QUORUM]
 
 
-def test_a_hint_may_go_when_its_home_has_it(disks: Disks) -> None:
+def test_a_hint_may_be_dropped_once_its_replica_has_the_write(disks: Disks) -> None:
     disks.hint(3, home=2)
     disks.store(2)
     disks.hint(3, home=2, keep=False)
     assert checks(disks.replay()) == []
 
 
-def test_a_hint_that_goes_before_its_home_has_it_is_seen(disks: Disks) -> None:
+def test_a_hint_dropped_before_its_replica_has_the_write_is_a_violation(disks: Disks) -> None:
     disks.hint(3, home=2)
     disks.hint(3, home=2, keep=False)
     disks.store(2)
@@ -147,7 +147,7 @@ def test_a_batch_that_was_never_stored_has_no_dots(disks: Disks, monkeypatch: py
     assert (replay.unfinished, replay.dropped, replay.violations) == (1, 1, [])
 
 
-def test_a_finished_batch_that_the_next_incarnation_does_not_find_is_lost(disks: Disks) -> None:
+def test_a_finished_batch_that_is_missing_after_a_restart_is_reported_as_lost(disks: Disks) -> None:
     disks.store(1)
     disks.engines[1].write([(Space.DATA, KEY, None)])
     disks.restart(1)

@@ -46,7 +46,7 @@ def program(name: str) -> list[Any]:
 
 
 @pytest.mark.parametrize("name", ["pynamo.py", "electro.mjs"])
-def test_a_program_works(shared_cluster: Cluster, name: str) -> None:
+def test_a_program_that_uses_a_dynamodb_library_passes_its_checks(shared_cluster: Cluster, name: str) -> None:
     endpoint = f"http://{shared_cluster.members[0].http_address}"
     subprocess.run([*program(name), endpoint], env=ENVIRONMENT, timeout=120, check=True)
 
@@ -113,7 +113,7 @@ def differences(ours: int, others: list[int], seed: int, count: int) -> list[Any
     return found
 
 
-def test_each_reply_is_that_of_dynalite_or_of_moto(shared_cluster: Cluster) -> None:
+def test_each_reply_matches_dynalite_or_moto(shared_cluster: Cluster) -> None:
     ours, base = int(shared_cluster.members[0].http_address.rpartition(":")[2]), free_base_port()
     with ExitStack() as stack:
         stack.enter_context(serving(*program("dynalite.mjs"), base + 1))

@@ -277,7 +277,7 @@ def joining() -> MembershipCluster:
     return cluster
 
 
-def test_an_aborted_newcomer_hands_over_what_it_has_acknowledged() -> None:
+def test_a_node_whose_join_was_aborted_hands_over_its_acknowledged_writes() -> None:
     cluster = joining()
     cluster.run_until(lambda: 2 in cluster.nodes and cluster.stage(2) == Stage.READ_OLD, "it takes writes", step_ms=1)
     cluster.cut(1, 2)
@@ -296,7 +296,7 @@ def test_an_aborted_newcomer_hands_over_what_it_has_acknowledged() -> None:
             assert [sibling.value for sibling in cluster.get(1, key, bucket=b"notes").siblings] == [b"new"]
 
 
-def test_a_newcomer_acknowledges_nothing_before_it_has_connected() -> None:
+def test_a_joining_node_acknowledges_no_write_before_it_has_connected() -> None:
     cluster = joining()
     cluster.run_until(lambda: 2 in cluster.nodes and cluster.stage(2) == Stage.CONNECT, "it starts")
     cluster.cut(1, 2)
@@ -368,7 +368,7 @@ def test_a_member_that_answers_cannot_be_declared_stopped(change: MembershipChan
     assert isinstance(cluster.commit(1, change), Admin)
 
 
-def test_one_broken_link_does_not_make_a_member_stopped() -> None:
+def test_one_broken_link_is_not_enough_to_declare_a_member_stopped() -> None:
     cluster = MembershipCluster(5)
     cluster.cut(1, 3)
     refused = cluster.commit(1, MembershipChange("leave", "n3", stopped=True))
@@ -469,7 +469,7 @@ def removed_with_old_data() -> MembershipCluster:
 
 
 @pytest.mark.extended
-def test_removed_members_hand_over_values_that_are_older_than_grace() -> None:
+def test_removed_members_hand_over_values_that_are_older_than_the_grace_period() -> None:
     """Nothing is collected during `grace`, or an old value could be mistaken for one that was deleted in the
     meantime."""
     cluster = removed_with_old_data()

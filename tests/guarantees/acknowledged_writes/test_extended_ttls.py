@@ -40,7 +40,7 @@ CASES: list[tuple[str, str, str, Any]] = [
 
 @pytest.mark.extended
 @pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww ttl=300"])
-def test_an_extended_value_survives_the_generations_of_another_region(properties: str) -> None:
+def test_a_value_with_an_extended_ttl_survives_expiry_and_rewrites_in_another_region(properties: str) -> None:
     cluster = Regions()
     cluster.call(EU, f"KV.BUCKET b {properties}; wait 2000")
     found = []
@@ -59,7 +59,7 @@ def test_an_extended_value_survives_the_generations_of_another_region(properties
 
 @always_writable
 @pytest.mark.parametrize("change", ["PERSIST @", "TTL @"])
-def test_emptying_the_next_generation_keeps_an_expired_string(conflicts: str, change: str) -> None:
+def test_emptying_a_recreated_key_keeps_the_retained_expired_string(conflicts: str, change: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     writes = ["INCR @; GETDEL @", "INCR @; RENAME @ @x", "SADD @ a; SPOP @", "INCR @; GETDEL @; INCR @; GETDEL @"]
     apart(cluster, [("SET @ 50 EX 2", change, lines) for lines in writes], wait_ms=2_500)
@@ -68,7 +68,7 @@ def test_emptying_the_next_generation_keeps_an_expired_string(conflicts: str, ch
 
 
 @pytest.mark.slow
-def test_a_late_extension_survives_many_short_lifetimes() -> None:
+def test_a_late_ttl_extension_survives_many_short_lived_rewrites_of_the_key() -> None:
     cluster = Regions()
     cluster.call(EU, "INCRBY b:k 500; wait 1000; PEXPIRE b:k 1000; wait 970")
     cluster.between_regions_ms = 2_500
@@ -90,7 +90,7 @@ def test_a_late_extension_survives_many_short_lifetimes() -> None:
         ("ZINCRBY @ 1 f", "ZADD @ 2 f", "ZSCORE @ f", b"2"),
     ],
 )
-def test_a_member_outlives_the_generation_that_replaced_it(
+def test_a_set_member_with_an_extended_ttl_outlives_the_value_that_replaced_it(
     count: int, creation: str, replacement: str, read: str, value: Any
 ) -> None:
     def others(number: int) -> str:
@@ -122,7 +122,7 @@ def test_a_node_expects_late_writes_after_a_partition_in_which_it_wrote_nothing(
     assert cluster.nodes[cluster.first].peers.apart_since_ms((cluster.second,), EXPIRED_KEPT_MS)
 
 
-def test_a_moved_member_does_not_return_with_the_generation_that_it_replaced() -> None:
+def test_a_moved_set_member_does_not_return_when_a_ttl_is_extended() -> None:
     expected = {
         ("SADD @ a z", "SADD @ a; SMOVE @ @x a", "SMEMBERS @"): [b"z"],
         (f"SADD @ a {MEMBERS}", "SADD @ a; SMOVE @ @x a", "SCARD @"): 2_000,
@@ -149,7 +149,7 @@ def interrupt(cluster: TaggedCluster) -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("members", [25, 200])
-def test_a_partition_soon_after_another_keeps_the_extended_generation(members: int) -> None:
+def test_a_value_with_an_extended_ttl_survives_two_partitions_in_a_row(members: int) -> None:
     cluster = TaggedCluster()
     interrupt(cluster)
     creation = f"{generations(0, 9, members)}; SADD @ a; EXPIRE @ 2"
@@ -171,7 +171,7 @@ def test_a_member_that_keeps_failing_does_not_make_keys_grow() -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("members", ["a", MEMBERS.replace(" ", "x ")], ids=["small", "large"])
-def test_renaming_the_next_generation_keeps_a_large_collection(members: str) -> None:
+def test_renaming_a_recreated_key_keeps_the_retained_large_collection(members: str) -> None:
     cluster = TaggedCluster()
     apart(cluster, [(f"SADD @ z {MEMBERS}; EXPIRE @ 2", "PERSIST @", f"SADD @ z {members}; RENAME @ @x")], 2_500)
     moved = {"z", *members.split()}
@@ -196,7 +196,7 @@ def strings_at(cluster: Regions, node: int, number: int) -> list[bytes]:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("change", ["PERSIST @", "EXPIRE @ 100", "EXISTS @"])
-def test_an_edit_leaves_an_expired_string_only_if_it_was_extended(change: str) -> None:
+def test_an_edit_keeps_an_expired_string_only_if_its_ttl_was_extended(change: str) -> None:
     cluster = Regions()
     for number, (edits, edited) in enumerate(EDITS.items()):
         assert cluster.call(EU, on_numbered_key(number, f"SET @ a; wait 1000; PEXPIRE @ 1000; wait 970; {change}")) == 1
@@ -278,7 +278,7 @@ def heal(cluster):
 
 
 @pytest.mark.slow
-def test_members_stay_while_another_replica_keeps_failing():
+def test_expired_set_members_are_retained_while_another_replica_keeps_failing():
     cluster = prolonged_at_a_cut_off_replica(f"{generations(0, 9, 25)}; SADD @ a")
     for number in range(9, 9 + 2 * late_extensions.ALL_BOUNDARIES_MAX):
         assert cluster.call(cluster.second, on_numbered_key(0, generations(number, number + 1, 25))) == 1
@@ -293,7 +293,7 @@ def test_members_stay_while_another_replica_keeps_failing():
 
 @pytest.mark.extended
 @pytest.mark.parametrize("write", WRITES)
-def test_a_string_stays_while_another_replica_keeps_failing(write):
+def test_an_expired_string_is_retained_while_another_replica_keeps_failing(write):
     cluster = prolonged_at_a_cut_off_replica("SET @ a")
     refused = []
     for _ in range(EXPIRED_STRINGS_MAX + 2):
@@ -371,7 +371,7 @@ def test_a_refused_command_does_not_fail_the_others_in_its_batch():
 
 
 @pytest.mark.parametrize("write", WRITES)
-def test_a_replica_that_was_down_can_extend_a_value_from_a_fallback(write):
+def test_a_replica_that_was_down_can_extend_the_ttl_of_a_value_on_a_fallback(write):
     cluster = TaggedCluster()
     cluster.kill(cluster.first)
     cluster.call(cluster.second, on_numbered_key(0, "wait 1000; SET @ a EX 5"))
@@ -384,7 +384,7 @@ def test_a_replica_that_was_down_can_extend_a_value_from_a_fallback(write):
 
 
 @pytest.mark.slow
-def test_a_rolling_restart_refuses_nothing():
+def test_a_rolling_restart_causes_no_refused_writes_to_expiring_keys():
     cluster = Regions()
     for node in (2, 3, 4, 5):
         cluster.kill(node)

@@ -114,7 +114,7 @@ def test_hints_for_a_briefly_absent_replica_are_kept() -> None:
     assert cluster.counter("hints_delivered") == 1 and cluster.counter("hints_redirected") == 0
 
 
-def test_hints_wait_again_for_a_replica_that_has_returned_after_a_long_absence() -> None:
+def test_hints_are_kept_again_for_a_replica_that_has_returned_after_a_long_absence() -> None:
     """The replica's next absence is timed from its own start."""
     cluster = SmallCluster(size=4, options=OPTIONS)
     write_replicas, (fallback,) = cluster.preference_list(b"k")

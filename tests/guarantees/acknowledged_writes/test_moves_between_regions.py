@@ -73,7 +73,7 @@ def keys_after_losing(cluster: LossyRegions, lost: tuple[int, ...], survivor: in
 
 @pytest.mark.parametrize("kind", MOVES)
 @pytest.mark.parametrize(("mover", "other", "survivor"), [(EU, AP, US), (US, AP, EU), (US, EU, AP)])
-def test_the_last_remaining_region_has_the_moved_value(
+def test_a_moved_value_survives_the_loss_of_all_regions_but_one(
     kind: str, mover: tuple[int, ...], other: tuple[int, ...], survivor: tuple[int, ...]
 ) -> None:
     cluster = LossyRegions()
@@ -98,7 +98,7 @@ def test_the_last_remaining_region_has_the_moved_value(
         ("", f"{NONE} regions=eu,us,ap", EU, [EU, US, AP]),
     ],
 )
-def test_the_copy_reaches_the_regions_of_buckets_of_any_kind(
+def test_a_move_copies_the_value_to_other_regions_for_every_kind_of_bucket(
     kind: str, source: str, target: str, mover: tuple[int, ...], needed: list[tuple[int, ...]]
 ) -> None:
     cluster = LossyRegions(source, target)
@@ -111,7 +111,7 @@ def test_the_copy_reaches_the_regions_of_buckets_of_any_kind(
 
 @pytest.mark.extended
 @pytest.mark.parametrize("kind", MOVES)
-def test_the_node_that_moves_can_be_the_only_copy_in_its_region(kind: str) -> None:
+def test_a_move_works_if_its_coordinator_has_the_only_copy_in_its_region(kind: str) -> None:
     cluster = LossyRegions("n=1 r=1 w=1", f"n=1 r=1 w=1 {NONE}", size=1)
     move = cluster.create(kind)
     cluster.losses, cluster.deaf = 1_000, US
@@ -130,7 +130,7 @@ def test_a_move_copies_all_siblings() -> None:
 
 
 @pytest.mark.extended
-def test_with_w_1_a_copy_on_one_replica_is_not_enough() -> None:
+def test_a_move_with_w_1_still_needs_the_copy_on_more_than_one_replica() -> None:
     """A majority that lacks it would send the destination's earlier value."""
     cluster = LossyRegions(target="r=1 w=1")
     move = cluster.create()
@@ -157,7 +157,7 @@ def test_a_large_collection_may_take_longer_than_one_request_to_arrive() -> None
 
 @pytest.mark.extended
 @pytest.mark.parametrize(("mover", "survivor", "name"), [(US, EU, "eu"), (EU, US, "us"), (US, AP, "ap")])
-def test_the_source_stays_if_the_copy_does_not_arrive(
+def test_a_move_keeps_the_source_key_if_the_copy_does_not_arrive(
     mover: tuple[int, ...], survivor: tuple[int, ...], name: str
 ) -> None:
     cluster = LossyRegions()
@@ -188,7 +188,7 @@ def test_a_move_writes_nothing_while_a_region_is_unreachable(kind: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("source", "target"), [("regions=eu,us", ""), ("", "regions=eu,us"), (NONE, NONE)])
-def test_a_region_that_needs_no_copy_may_be_unreachable(source: str, target: str) -> None:
+def test_a_move_succeeds_while_a_region_that_needs_no_copy_is_unreachable(source: str, target: str) -> None:
     cluster = LossyRegions(source, target)
     move = cluster.create()
     cluster.part(*AP)
@@ -197,7 +197,7 @@ def test_a_region_that_needs_no_copy_may_be_unreachable(source: str, target: str
 
 @pytest.mark.extended
 @pytest.mark.parametrize("node", AP)
-def test_one_silent_or_dead_replica_stops_no_move(node: int) -> None:
+def test_one_silent_or_dead_replica_does_not_block_a_move(node: int) -> None:
     cluster = LossyRegions()
     move = cluster.create()
     cluster.losses, cluster.deaf = 1_000, (node,)

@@ -91,7 +91,7 @@ def old_copy_arrives_first(choose_actor: ActorChoice) -> bool:
         (old_copy_arrives_first, [member_alone, epoch_per_key]),
     ],
 )
-def test_the_first_write_after_data_loss_survives_and_would_be_lost_under_a_weaker_rule(
+def test_the_first_write_after_data_loss_survives_only_because_of_the_new_epoch(
     survives, weaker_rules: list[ActorChoice]
 ) -> None:
     assert survives(by_the_rule)
@@ -131,7 +131,7 @@ def test_writes_survive_many_lost_disks(incarnations: int) -> None:
 # kv679_dataloss_fb2, riak_kv#679.
 
 
-def test_a_replicated_record_carries_no_marker() -> None:
+def test_a_replicated_record_carries_no_epoch_marker() -> None:
     replicas = PureReplicas(2)
     first, second = replicas.stores
     replicas.put(first)
@@ -141,7 +141,7 @@ def test_a_replicated_record_carries_no_marker() -> None:
     assert member_of(second.disk.marker) == second.member
 
 
-def test_a_store_with_its_own_marker_does_not_start_a_new_epoch() -> None:
+def test_a_store_with_its_own_epoch_marker_does_not_start_a_new_epoch() -> None:
     replicas = PureReplicas(2)
     first, second = replicas.stores
     replicas.put(first)
@@ -339,7 +339,7 @@ def with_a_copy_of_n2() -> tuple[SmallCluster, Snapshot]:
     return cluster, copied(cluster, 2)
 
 
-def test_the_next_write_of_an_older_copy_gets_a_new_version() -> None:
+def test_a_node_restored_from_an_older_copy_gives_its_next_write_a_new_version() -> None:
     cluster, disk = with_a_copy_of_n2()
     add_sibling(cluster, 2, b"2")
     restarted(cluster, 2, disk)
@@ -350,7 +350,7 @@ def test_the_next_write_of_an_older_copy_gets_a_new_version() -> None:
 
 
 @pytest.mark.parametrize("restarts", [1, 3])
-def test_a_restart_is_not_mistaken_for_an_older_copy(restarts: int) -> None:
+def test_a_restart_is_not_mistaken_for_a_restored_disk(restarts: int) -> None:
     """Each incarnation reserves more epochs than the last. That does not indicate a copy, so the actors stay."""
     cluster, _ = with_a_copy_of_n2()
     for _ in range(restarts):
@@ -362,7 +362,7 @@ def test_a_restart_is_not_mistaken_for_an_older_copy(restarts: int) -> None:
     assert "former_incarnations_found" not in cluster.nodes[2].ports.counters
 
 
-def test_a_new_connection_is_not_mistaken_for_an_older_copy() -> None:
+def test_a_new_connection_is_not_mistaken_for_a_restored_disk() -> None:
     cluster, _ = with_a_copy_of_n2()
     for _ in range(3):
         cluster.cut(1, 2)
@@ -397,7 +397,7 @@ def test_epochs_that_no_peer_has_seen_are_not_issued_again() -> None:
     assert min(fresh.mint() for _ in range(100)) > max(used)
 
 
-def test_an_older_copy_is_recognised_only_once() -> None:
+def test_a_restored_disk_is_detected_only_once() -> None:
     """Once the node has recovered, the same evidence from its peers must not trigger another recovery."""
     cluster, disk = with_a_copy_of_n2()
     restarted(cluster, 2, disk)

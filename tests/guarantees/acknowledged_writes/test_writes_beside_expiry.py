@@ -51,7 +51,7 @@ def prolong(cluster: Regions, number: int, creation: str, change: str = "PERSIST
 
 @pytest.mark.extended
 @always_writable
-def test_values_that_no_client_has_seen_survive(conflicts: str) -> None:
+def test_an_expiry_keeps_values_that_no_client_has_seen(conflicts: str) -> None:
     cluster = Regions()
     cluster.call(EU, f"KV.BUCKET b conflicts={conflicts}; wait 2000")
     found = []
@@ -83,7 +83,9 @@ def test_without_a_ttl_extension_no_expired_value_returns() -> None:
         ("INCR @; KV.DEL @ CTX ?", [b"milk"]),
     ],
 )
-def test_a_context_does_not_remove_a_string_that_had_expired(creation: str, writes: str, values: list[bytes]) -> None:
+def test_a_write_with_a_context_keeps_an_expired_string_that_it_did_not_read(
+    creation: str, writes: str, values: list[bytes]
+) -> None:
     cluster = Regions()
     prolong(cluster, 0, creation)
     call_with_contexts(cluster, EU, 0, writes)
@@ -91,7 +93,7 @@ def test_a_context_does_not_remove_a_string_that_had_expired(creation: str, writ
 
 
 @pytest.mark.extended
-def test_a_context_does_not_remove_a_string_that_was_extended_across_a_partition() -> None:
+def test_a_write_with_a_context_keeps_a_string_whose_ttl_was_extended_across_a_partition() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_numbered_key(0, "SET @ milk EX 2"))
     cluster.part(cluster.first, cluster.fallback)
@@ -168,7 +170,7 @@ def test_the_context_of_a_reply_keeps_expired_elements_expired(change: str) -> N
 
 @pytest.mark.extended
 @pytest.mark.parametrize("more", ["", "; KV.PUT @ tea CTX ?", "; KV.PUT @ tea CTX !; KV.PUT @ tea CTX ?"])
-def test_a_string_stays_whose_actor_has_written_elements_since(more: str) -> None:
+def test_a_retained_string_stays_after_its_actor_writes_elements(more: str) -> None:
     cluster = Regions()
     for number, node in enumerate((1, 3, 5)):
         cluster.call(node, on_numbered_key(number, "KV.PUT @ milk OP 7; PEXPIRE @ 2000; wait 1950"))
@@ -205,7 +207,7 @@ def test_a_context_is_accepted_after_its_version_was_collected() -> None:
 
 @pytest.mark.slow
 @always_writable
-def test_generations_that_begin_with_a_put_do_not_pile_up(conflicts: str) -> None:
+def test_a_key_that_is_put_again_after_each_expiry_does_not_grow(conflicts: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, "HSET @ milk 1; EXPIRE @ 2"))
     cluster.part(cluster.first, cluster.fallback)
@@ -219,7 +221,7 @@ def test_generations_that_begin_with_a_put_do_not_pile_up(conflicts: str) -> Non
     assert b"hmilk" in [element.name for element in record.elements]
 
 
-def test_a_fresh_context_works_in_the_other_region() -> None:
+def test_a_context_that_was_just_read_is_accepted_in_the_other_region() -> None:
     cluster = Regions()
     prolong(cluster, 0, "INCRBY @ 100", "EXISTS @")
     context = cluster.call(EU, on_numbered_key(0, "INCR @; KV.GET @"))[0].decode()
@@ -303,7 +305,9 @@ def test_reading_and_resetting_a_counter_keeps_the_other_sides_increments(confli
 @always_writable
 @pytest.mark.parametrize("creation", CREATIONS)
 @pytest.mark.parametrize("drain", ["SET @ 0 EX 900 GET", "GETSET @ 0", "APPEND @ 0; EXPIRE @ 900; GETSET @ 0"])
-def test_increments_count_if_their_side_has_begun_another_generation(conflicts: str, creation: str, drain: str) -> None:
+def test_increments_count_after_their_side_of_the_partition_has_recreated_the_key(
+    conflicts: str, creation: str, drain: str
+) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, creation.replace(" 3", " 6")))
     cluster.part(cluster.first, cluster.fallback)
@@ -416,7 +420,7 @@ def test_only_a_reset_counter_with_a_ttl_keeps_elements(writes: str, has_element
 @pytest.mark.parametrize(
     "write", ["INCR b:k", "HINCRBY b:k a 1", "ZINCRBY b:k 1 a", "HSET b:k a 1", "SADD b:k a", "ZADD b:k 1 a"]
 )
-def test_an_acknowledged_write_outlives_the_deleted_key(properties: str, write: str) -> None:
+def test_an_acknowledged_write_survives_a_concurrent_delete_of_the_key(properties: str, write: str) -> None:
     cluster = RedisCluster(properties, "strict=true")
     outcomes = []
     for left_ms in range(7):

@@ -245,7 +245,7 @@ def test_a_real_node_refuses_to_start_with_a_one_line_error(node: dict[str, byte
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_a_real_node_rebuilds_its_list_of_tables(node: dict[str, bytes], tmp_path: Path) -> None:
+def test_a_real_node_rebuilds_its_list_of_table_files(node: dict[str, bytes], tmp_path: Path) -> None:
     manifest = next(name for name in node if "MANIFEST" in name)
     flipped = bytes([node[manifest][0] ^ 1]) + node[manifest][1:]
     log, answers = started(lay_out(tmp_path / "n1", {**node, manifest: flipped}))
@@ -254,7 +254,7 @@ def test_a_real_node_rebuilds_its_list_of_tables(node: dict[str, bytes], tmp_pat
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_a_damaged_document_in_a_table_is_refused_with_the_next_step(node: dict[str, bytes], tmp_path: Path) -> None:
+def test_damaged_metadata_in_a_table_file_is_refused_with_advice(node: dict[str, bytes], tmp_path: Path) -> None:
     """After a clean stop all is in tables, whose blocks are read when they are asked for."""
     path = lay_out(tmp_path / "n1", node)
     started(path)
@@ -424,7 +424,7 @@ def test_an_unfinished_last_write_is_not_reported_as_damage(store: dict[str, byt
 
 
 @pytest.mark.extended
-def test_the_reach_follows_the_write(folder: Path) -> None:
+def test_the_recorded_log_length_is_updated_after_the_write(folder: Path) -> None:
     """In the other order, a process killed between the two steps would have claimed a write that is missing."""
     engine = RocksDbEngine(folder / "n1", lambda callback: None)
     commit = engine._commit

@@ -59,7 +59,7 @@ def test_a_damaged_record_is_never_returned() -> None:
 
 @pytest.mark.parametrize("offset", [0, 1, 8, 9, 16, 17, 30, -1])
 @pytest.mark.parametrize("cut", [False, True])
-def test_one_exchange_repairs_a_damaged_record(offset: int, cut: bool) -> None:
+def test_one_repair_exchange_restores_a_damaged_record(offset: int, cut: bool) -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"k", VALUE)
     cluster.world.run(100)
@@ -93,7 +93,7 @@ def test_a_damaged_hint_never_delivers_a_wrong_value() -> None:
 
 
 @pytest.mark.slow
-def test_a_node_with_a_damaged_document_starts_unchanged_or_explains_why_it_cannot() -> None:
+def test_a_node_with_damaged_metadata_starts_unchanged_or_explains_why_it_cannot() -> None:
     cluster = SmallCluster(options=OPTIONS)
     configure(cluster, ttl="777")
     ring = cluster.nodes[1].ring()

@@ -161,7 +161,7 @@ def parse(name: str, data: bytes) -> None:
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("name", PARSERS)
-def test_valid_input_is_parsed(name: str) -> None:
+def test_each_parser_accepts_valid_input(name: str) -> None:
     parser = PARSERS[name]
     parser.parse(parser.valid)
     assert parser.seal(parser.plain(parser.valid)) == parser.valid
@@ -171,7 +171,7 @@ def test_valid_input_is_parsed(name: str) -> None:
 @pytest.mark.parametrize("name", list(PARSERS))
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(data=st.data())
-def test_any_bytes_are_read_or_refused_by_a_typed_error(name: str, data: st.DataObject) -> None:
+def test_arbitrary_bytes_are_parsed_or_refused_with_a_typed_error(name: str, data: st.DataObject) -> None:
     parser = PARSERS[name]
     parse(name, data.draw(st.binary(max_size=300) | mutations(parser.valid)))
     parse(name, parser.seal(data.draw(st.binary(max_size=300) | mutations(parser.plain(parser.valid)))))
@@ -355,7 +355,9 @@ def strangers(address: str, count: int, says: bytes) -> Iterator[list[socket.soc
 
 @pytest.mark.slow
 @pytest.mark.integration
-def test_a_real_node_allocates_nothing_for_lengths_that_strangers_declare(make_cluster: MakeCluster) -> None:
+def test_a_real_node_allocates_nothing_for_lengths_that_unauthenticated_clients_declare(
+    make_cluster: MakeCluster,
+) -> None:
     cluster = make_cluster(nodes=1, password="open sesame")
     node, member = cluster.node(1), cluster.members[0]
     announced = {

@@ -49,7 +49,7 @@ def test_a_value_above_the_limit_is_dropped_as_it_arrives(piece: int) -> None:
     assert session.call("GET", "a") is None, "nothing of a refused command is done"
 
 
-def test_a_changed_limit_applies_to_connected_clients() -> None:
+def test_a_changed_value_size_limit_applies_to_connected_clients() -> None:
     session = Session(value_bytes_max=LIMIT)
     session.server.set_value_bytes_max(2 * LIMIT)
     assert session.call("SET", "k", b"x" * 2 * LIMIT) == b"OK"
@@ -133,7 +133,7 @@ class Clients:
 
 
 @pytest.mark.parametrize("name", ["GET", "KV.GET", "MGET"])
-def test_gets_of_one_client_start_only_while_their_values_fit_in_memory(name: str) -> None:
+def test_a_clients_gets_start_only_while_their_values_fit_in_memory(name: str) -> None:
     clients = Clients(bytes_max=10 * SHARE)
     assert clients.ask("SET", "big", VALUE) == b"OK"
     greedy = clients.connect()
@@ -246,7 +246,7 @@ many_files_here = crowds.many_files_here
 @pytest.mark.extended
 @pytest.mark.integration
 @pytest.mark.usefixtures("many_files_here")
-def test_a_node_survives_ten_times_as_many_connections_as_files(cluster: RealCluster) -> None:
+def test_a_node_survives_ten_times_more_connections_than_its_open_file_limit(cluster: RealCluster) -> None:
     victim = cluster.node(1)
     assert victim.terminate() == 0
     victim._command = ["sh", "-c", f'ulimit -n {FILES_MAX}; exec "$@"', "sh", *victim._command]

@@ -141,7 +141,7 @@ def test_a_call_outlasts_more_failures_than_there_are_nodes(flavour: str, troubl
         asyncio.run(main(cluster))
 
 
-def test_an_outcome_stays_unknown_however_long_the_call_goes_on(flavour: str) -> None:
+def test_an_unknown_outcome_stays_unknown_through_all_retries(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         replies = [CLOSE]
 
@@ -261,7 +261,7 @@ def test_clients_avoid_one_address_that_another_cluster_has_taken(flavour: str) 
 
 
 @pytest.mark.extended
-def test_a_plain_redis_at_the_same_addresses_is_refused_too(flavour: str) -> None:
+def test_a_client_refuses_a_plain_redis_server_at_its_clusters_addresses(flavour: str) -> None:
     async def main(ours: FakeCluster) -> None:
         async with connected(flavour, ours.seeds) as db:
             await db.bucket("b").put("k", 1)

@@ -185,7 +185,7 @@ def _put_and_get(number: int) -> Any:
 @pytest.mark.extended
 @pytest.mark.integration
 @pytest.mark.parametrize("program", [one_after_the_other, while_calls_are_in_flight, asynchronous])
-def test_parents_and_children_have_connections_of_their_own(
+def test_a_forked_child_does_not_share_connections_with_its_parent(
     shared_cluster: RealCluster, program: Callable[..., None]
 ) -> None:
     run_program(program.__name__, shared_cluster.address(1))
@@ -193,7 +193,7 @@ def test_parents_and_children_have_connections_of_their_own(
 
 @pytest.mark.slow
 @pytest.mark.integration
-def test_a_pool_of_processes_may_use_a_client_and_cannot_be_sent_one(shared_cluster: RealCluster) -> None:
+def test_a_client_works_in_a_process_pool_but_cannot_be_pickled(shared_cluster: RealCluster) -> None:
     told = run_program(pools.__name__, shared_cluster.address(1)).splitlines()
     assert len(told) == 2 and all("connect in the process that uses it" in line for line in told)
 

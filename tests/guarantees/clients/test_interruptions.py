@@ -158,7 +158,9 @@ async def _until_nothing_is_in_flight(db: Any) -> None:
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("error", [Interrupted, KeyboardInterrupt])
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
-def test_a_loop_may_be_interrupted_anywhere(new_loop: Callable[[], Any], error: type[BaseException]) -> None:
+def test_a_loop_over_results_may_be_interrupted_anywhere(
+    new_loop: Callable[[], Any], error: type[BaseException]
+) -> None:
     """`KeyboardInterrupt` ends the loop, which then runs again, as in a notebook; other errors do not."""
     loop = new_loop()
     loop.set_exception_handler(lambda *_: None)

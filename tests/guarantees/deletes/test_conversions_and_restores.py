@@ -55,7 +55,7 @@ def merged(one_side: str, other_side: str) -> TaggedCluster:
 @pytest.mark.extended
 @to_single_values
 @pytest.mark.parametrize("addition", ["INCRBY @ 5", "SADD @ a", "HSET @ f 1"])
-def test_a_later_tombstone_uncovers_no_expired_elements(conflicts: str, addition: str) -> None:
+def test_a_later_tombstone_does_not_revive_expired_elements(conflicts: str, addition: str) -> None:
     cluster = merged("SET @ 100 EX 2; wait 50", f"INCR @; DEL @; {addition}")
     assert cluster.call(cluster.first, on_numbered_key(0, "EXISTS @")) == 0
     convert(cluster, conflicts)
@@ -129,7 +129,7 @@ def partly_expired(
 
 @pytest.mark.extended
 @to_single_values
-def test_a_later_string_uncovers_no_expired_elements(conflicts: str) -> None:
+def test_a_later_string_does_not_revive_expired_elements(conflicts: str) -> None:
     cluster = with_later_string("INCRBY @ 5")
     assert shown(cluster, "GET @") == b"1000"
     convert(cluster, conflicts)
@@ -139,7 +139,9 @@ def test_a_later_string_uncovers_no_expired_elements(conflicts: str) -> None:
 @pytest.mark.slow
 @to_single_values
 @COLLECTIONS
-def test_a_collection_keeps_exactly_its_live_members(conflicts: str, command: str, expired: int, live: int) -> None:
+def test_a_converted_collection_keeps_exactly_its_live_members(
+    conflicts: str, command: str, expired: int, live: int
+) -> None:
     cluster, before = partly_expired(command, expired, live)
     convert(cluster, conflicts)
     assert shown(cluster, READS[command]) == before
@@ -161,7 +163,7 @@ class SlowWalk(TaggedCluster):
 @pytest.mark.extended
 @to_single_values
 @pytest.mark.parametrize("addition", ["INCRBY @ 5", adding("SADD", "old", 200)], ids=["counter", "large set"])
-def test_a_sibling_written_after_the_conversion_scan_uncovers_no_expired_elements(
+def test_a_sibling_written_after_the_conversion_scan_does_not_revive_expired_elements(
     conflicts: str, addition: str
 ) -> None:
     cluster = SlowWalk()
@@ -227,7 +229,7 @@ def test_a_restored_collection_has_exactly_its_live_members(
 
 @to_single_values
 @pytest.mark.parametrize("expired", [3, 200])
-def test_a_merge_keeps_members_whose_ttl_change_the_backup_has_missed(conflicts: str, expired: int) -> None:
+def test_a_merging_restore_keeps_members_whose_ttl_changed_after_the_backup(conflicts: str, expired: int) -> None:
     cluster, _ = partly_expired("SADD", expired, 2)
     backup = backup_of(cluster)
     record = decode_record(backup[-1][2])
@@ -240,7 +242,7 @@ def test_a_merge_keeps_members_whose_ttl_change_the_backup_has_missed(conflicts:
 
 
 @pytest.mark.extended
-def test_a_merge_leaves_out_expired_increments_beside_those_of_another_cluster() -> None:
+def test_a_merging_restore_skips_expired_increments_of_another_cluster() -> None:
     backup, target = backup_of(with_later_string("INCRBY @ 5")), TaggedCluster("conflicts=lww")
     record = decode_record(backup[-1][2])
     elements = tuple(replace(element, actor=element.actor + 1) for element in record.elements)
@@ -270,7 +272,7 @@ def backup_and_earlier_state(members: int) -> tuple[list[RestoredRecord], Tagged
 
 @pytest.mark.extended
 @pytest.mark.parametrize("members", [3, 200])
-def test_a_merge_revives_no_members_that_have_expired_in_the_cluster_too(members: int) -> None:
+def test_a_merging_restore_revives_no_members_that_have_also_expired_in_the_cluster(members: int) -> None:
     backup, target = backup_and_earlier_state(members)
     target.world.run(20_000)
     assert shown(target, "EXISTS @") == 0
@@ -280,7 +282,7 @@ def test_a_merge_revives_no_members_that_have_expired_in_the_cluster_too(members
 
 @pytest.mark.extended
 @pytest.mark.parametrize("members", [3, 200])
-def test_a_merge_waits_for_a_replica_that_may_have_a_longer_ttl(members: int) -> None:
+def test_a_merging_restore_waits_for_a_replica_that_may_have_a_longer_ttl(members: int) -> None:
     backup, target = backup_and_earlier_state(members)
     target.part(target.second, target.fallback)
     assert target.call(target.second, on_numbered_key(0, "PERSIST @")) == 1
@@ -350,7 +352,9 @@ def test_a_restore_keeps_live_elements(conflicts: str, early: str, late: str, re
 @to_single_values
 @pytest.mark.parametrize("early", ["INCRBY @ 5", "INCRBY @ 5; EXPIRE @ 1", "INCRBY @ 5; EXPIRE @ 60"])
 @pytest.mark.parametrize(("first_ttl_ms", "later_ttl_ms"), [(0, 40_000), (90_000, 40_000), (90_000, 0)])
-def test_the_key_keeps_its_lifetime(conflicts: str, early: str, first_ttl_ms: int, later_ttl_ms: int) -> None:
+def test_a_converted_or_restored_key_keeps_its_ttl(
+    conflicts: str, early: str, first_ttl_ms: int, later_ttl_ms: int
+) -> None:
     cluster = three_sides(early, "", first_ttl_ms, later_ttl_ms)
     before = shown(cluster, "PEXPIRETIME @")
     convert(cluster, conflicts)
@@ -438,19 +442,19 @@ def after_a_delete(route: tuple[str, ...], source: Source) -> list[bytes]:
 
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize("source", [Source.OWN_REGISTERS, Source.REGISTERS])
-def test_a_lost_proposal_does_not_outlive_a_delete(route: tuple[str, ...], source: Source) -> None:
+def test_an_unchosen_paxos_proposal_does_not_outlive_a_delete(route: tuple[str, ...], source: Source) -> None:
     assert after_a_delete(route, source) == []
 
 
 @pytest.mark.extended
 @pytest.mark.sources
 @pytest.mark.parametrize("route", ROUTES)
-def test_a_merge_that_revives_a_lost_proposal_is_caught(route: tuple[str, ...]) -> None:
+def test_a_merge_that_revives_an_unchosen_proposal_is_caught(route: tuple[str, ...]) -> None:
     with caught("a-merge-revives-a-lost-proposal"):
-        test_a_lost_proposal_does_not_outlive_a_delete(route, Source.OWN_REGISTERS)
+        test_an_unchosen_paxos_proposal_does_not_outlive_a_delete(route, Source.OWN_REGISTERS)
 
 
-def test_a_lost_proposal_does_not_change_a_converted_key() -> None:
+def test_an_unchosen_proposal_does_not_change_a_converted_key() -> None:
     cluster, backup = with_lost_proposal(PutRequest(b"b", b"k", condition=IF_ABSENT, operation=5, repeated=True))
     cluster.convert("lww")
     assert isinstance(merge(cluster, backup, Source.OWN_REGISTERS), Admin)
@@ -468,7 +472,7 @@ def test_a_later_backup_of_another_cluster_replaces_an_earlier_one(conflicts: st
         assert agreed_values(new) == [value]
 
 
-def test_a_value_that_a_shortened_clock_does_not_cover_stays_deleted() -> None:
+def test_a_deleted_value_stays_deleted_after_a_restore_shortens_its_version_vector() -> None:
     cluster = started(3, "lww")
     actors = [make_actor(1, epoch) for epoch in range(1, CLOCK_ENTRIES_MAX + 2)]
     backup = encode_record(Record(dict.fromkeys(actors, 1), [], (Element(COUNTER, actors[0], 1, 1 << 16, 7),)))
@@ -481,7 +485,7 @@ def test_a_value_that_a_shortened_clock_does_not_cover_stays_deleted() -> None:
     assert agreed_values(cluster) == []
 
 
-def test_a_long_clock_still_merges_with_a_new_write() -> None:
+def test_a_restored_record_with_a_long_version_vector_merges_with_a_new_write() -> None:
     cluster = started(3, "siblings")
     actors = [make_actor(1 + epoch % 3, epoch) for epoch in range(1, CLOCK_ENTRIES_MAX)]
     backup = encode_record(Record(dict.fromkeys(actors, 1), [], (Element(COUNTER, actors[0], 1, 1 << 16, 7),)))
@@ -507,7 +511,7 @@ def test_a_sibling_whose_lifetime_was_removed_after_the_backup_stays(conflicts: 
     assert agreed_values(cluster) == [b"later"]
 
 
-def test_a_merge_waits_for_the_replicas_that_may_have_a_later_write() -> None:
+def test_a_merging_restore_waits_for_the_replicas_that_may_have_a_later_write() -> None:
     cluster = started(3, "lww")
     assert isinstance(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"w": "1"})), Admin)
     cluster.until_steady()
@@ -517,7 +521,7 @@ def test_a_merge_waits_for_the_replicas_that_may_have_a_later_write() -> None:
     assert not any(cluster.bodies(b"k"))
 
 
-def test_the_command_names_the_source_of_each_bucket() -> None:
+def test_the_restore_command_names_the_source_of_each_bucket() -> None:
     metadata = started(3, "none").nodes[1].view.metadata
     part = Part("id", "", "n1", 1, "", "", ["n1"], msgspec.msgpack.encode(metadata).hex(), [], False, 0, [])
     backup = Backup("id", Path(), {"n1": part}, {})

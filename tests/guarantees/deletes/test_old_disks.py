@@ -96,7 +96,7 @@ def test_a_founder_that_crashes_before_it_has_the_newest_ring_revives_no_deleted
 
 
 @pytest.mark.parametrize("alone_ms", [500, QUIET_MS + 1_000])
-def test_a_founders_own_collection_does_not_hide_the_collections_that_it_missed(alone_ms: float) -> None:
+def test_a_founder_detects_missed_tombstone_collections_even_after_running_its_own(alone_ms: float) -> None:
     """The value was deleted and collected before the others joined. Restored to an earlier state, the founder collects
     other keys of the same partition, or is about to."""
     cluster = MembershipCluster(1, anti_entropy=True, options=QUICK_COLLECTION)
@@ -173,7 +173,7 @@ def delete_half_and_collect(cluster: SmallCluster) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
-def test_a_resumed_machine_revives_no_deleted_value(size: int) -> None:
+def test_a_machine_resumed_from_a_snapshot_revives_no_deleted_value(size: int) -> None:
     cluster = stocked(size)
     number = cluster.preference_list(COLLECTED[0])[0][2]
     snapshot = Snapshot(cluster, number)
@@ -195,7 +195,7 @@ def test_a_resumed_machine_revives_no_deleted_value(size: int) -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("answer_after_ms", [0, 7_000])
-def test_a_read_that_resumes_with_its_machine_repairs_no_replica_with_a_deleted_value(answer_after_ms: int) -> None:
+def test_a_read_resumed_from_a_machine_snapshot_does_not_spread_a_deleted_value(answer_after_ms: int) -> None:
     """The read is in the machine's memory: it has read the old copy, and asks another replica when the first is
     silent."""
     cluster = stocked()

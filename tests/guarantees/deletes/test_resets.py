@@ -46,7 +46,7 @@ def sketch_sizes(cluster: TaggedCluster) -> list[int]:
 @pytest.mark.parametrize(
     "reset", ["DEL b:{k}", "KV.DEL b:{k}", "KV.DEL b:{k} CTX @", "RENAME b:{k} b:{k}3", "PEXPIRE b:{k} 5; wait 10"]
 )
-def test_only_the_elements_that_the_reset_has_not_seen_stay(conflicts: str, creation: str, reset: str) -> None:
+def test_a_reset_keeps_only_the_elements_that_it_has_not_seen(conflicts: str, creation: str, reset: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, creation)
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
@@ -56,7 +56,7 @@ def test_only_the_elements_that_the_reset_has_not_seen_stay(conflicts: str, crea
 
 
 @pytest.mark.extended
-def test_a_long_partition_counts_elements_that_the_old_sketch_hides() -> None:
+def test_a_hyperloglog_counts_elements_added_during_a_long_partition_despite_the_old_sketch() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, f"{add(0, 20_000)}; {add(20_000, 40_000)}")
     adds = [add(begin, begin + 1_500) for begin in range(40_000, 46_000, 1_500)]
@@ -65,7 +65,7 @@ def test_a_long_partition_counts_elements_that_the_old_sketch_hides() -> None:
 
 
 @pytest.mark.extended
-def test_the_count_is_exact_after_more_partitions_than_a_key_has_sketches() -> None:
+def test_a_hyperloglog_count_stays_exact_after_more_partitions_than_it_has_sketches() -> None:
     cluster = TaggedCluster()
     for number in range(SKETCHES_MAX + 1):
         cluster.on_both_sides("PING", add(number, number + 1))
@@ -84,7 +84,7 @@ def test_a_reset_that_races_with_an_addition_removes_the_earlier_elements(reset:
 
 
 @pytest.mark.parametrize(("end", "first_left"), [(53, 48), (3_000, 0)])
-def test_a_context_removes_what_was_read_or_is_refused(end: int, first_left: int) -> None:
+def test_a_delete_with_a_context_removes_the_elements_that_were_read_or_is_refused(end: int, first_left: int) -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, add(0, 50))
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
@@ -176,7 +176,9 @@ def trees(cluster: MembershipCluster, node: int) -> int:
 @pytest.mark.extended
 @pytest.mark.sources
 @pytest.mark.parametrize("reason", ["many", "large"])
-def test_trees_stay_until_the_other_region_has_caught_up(reason: str, monkeypatch: pytest.MonkeyPatch):
+def test_replaced_page_trees_are_kept_until_the_other_region_has_caught_up(
+    reason: str, monkeypatch: pytest.MonkeyPatch
+):
     if reason == "large":
         monkeypatch.setattr("quorate.values.collections.reset_trees.ELEMENTS_BYTES_MAX", 100)
     cluster = cluster_of("siblings", 6, regions=("eu", "us"), anti_entropy=True)

@@ -99,7 +99,7 @@ def test_a_read_repair_sent_before_the_confirmation_is_dropped_after_the_removal
 
 @pytest.mark.sources
 @pytest.mark.parametrize(("held_up_ms", "taken"), [(50_000, True), (EXCHANGE_RECORDS_HELD_MAX_MS + 5_000, False)])
-def test_a_long_delayed_reply_of_an_exchange_is_ignored(held_up_ms: float, taken: bool) -> None:
+def test_a_long_delayed_repair_reply_is_ignored(held_up_ms: float, taken: bool) -> None:
     """The requesting node is too busy to merge a peer's answer, whose records may be collected in the meantime."""
     cluster = SmallCluster(options=OPTIONS)
     plant(cluster, 2, b"k", record_of(b"v"))
@@ -122,7 +122,7 @@ def test_a_long_delayed_reply_of_an_exchange_is_ignored(held_up_ms: float, taken
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("longest_ms", [2 * REQUEST_TIMEOUT_MAX_MS, COLLECT_TIMEOUT_MS, HINT_TIMEOUT_MS])
-def test_the_quiet_period_is_longer_than_any_message_can_be_in_flight(longest_ms: int) -> None:
+def test_the_tombstone_quiet_period_is_longer_than_any_message_can_be_in_flight(longest_ms: int) -> None:
     assert longest_ms < COLLECT_QUIET_MS
 
 

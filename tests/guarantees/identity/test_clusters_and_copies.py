@@ -108,7 +108,7 @@ def refused(host: SmallCluster, number: int, guest: SmallCluster, member: int) -
 @pytest.mark.extended
 @pytest.mark.parametrize("started", [(1, 2, 3), (1, 3), (1, 2), (1,)])
 @pytest.mark.parametrize("away_ms", [5_000.0, 120_000.0])
-def test_a_copy_that_has_run_elsewhere_does_not_take_the_place_of_its_original(
+def test_a_cloned_node_that_has_run_elsewhere_cannot_replace_its_original(
     started: tuple[int, ...], away_ms: float
 ) -> None:
     """n1 is down for maintenance when its copy finds the way to production."""
@@ -129,7 +129,7 @@ def test_a_copy_that_has_run_elsewhere_does_not_take_the_place_of_its_original(
 
 
 @pytest.mark.extended
-def test_copies_that_were_started_while_production_was_down_are_refused() -> None:
+def test_cloned_nodes_that_were_started_while_production_was_down_are_refused() -> None:
     production = SmallCluster()
     production.world.run(60_000)
     for number in (1, 2, 3):
@@ -149,7 +149,7 @@ def test_copies_that_were_started_while_production_was_down_are_refused() -> Non
 
 
 @pytest.mark.extended
-def test_a_node_that_is_restored_from_a_copy_is_let_in() -> None:
+def test_a_node_restored_from_a_disk_copy_is_admitted() -> None:
     """The original is gone, and no member has seen it at another address."""
     production = SmallCluster()
     production.world.run(60_000)
@@ -172,7 +172,7 @@ def test_a_node_that_is_restored_from_a_copy_is_let_in() -> None:
         pytest.param(False, id="copied while it was stopped"),
     ],
 )
-def test_a_real_copy_is_refused_with_a_reason_and_the_original_keeps_running(
+def test_a_cloned_real_node_is_refused_with_a_reason_and_the_original_keeps_running(
     cluster: RealCluster, running: bool
 ) -> None:
     directory = cluster.plan.data_path(cluster.members[1])
@@ -206,7 +206,7 @@ def test_a_real_copy_is_refused_with_a_reason_and_the_original_keeps_running(
 # --- A member is identified by its id, and not by its address. Compare casskop#170.
 
 
-def test_a_member_at_another_address_is_the_same_member() -> None:
+def test_a_member_keeps_its_identity_at_a_new_address() -> None:
     cluster = MembershipCluster(3)
     cluster.stock()
     before = cluster.ring_now()

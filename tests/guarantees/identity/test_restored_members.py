@@ -126,7 +126,7 @@ def test_force_helps_if_most_members_were_restored() -> None:
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("dead", [1, 2, 3])
-def test_crashes_cost_no_vote(dead: int) -> None:
+def test_a_voter_keeps_its_right_to_vote_after_a_crash(dead: int) -> None:
     """All processes are killed, and one never comes back."""
     cluster = SmallCluster()
     for number in (1, 2, 3):
@@ -139,7 +139,7 @@ def test_crashes_cost_no_vote(dead: int) -> None:
 
 
 @pytest.mark.parametrize("dead", [1, 2, 3])
-def test_a_power_failure_costs_no_vote_for_long(dead: int) -> None:
+def test_a_voter_regains_its_vote_soon_after_a_power_failure(dead: int) -> None:
     """Nobody's memory vouches for the stores that come back, but they vouch for each other."""
     cluster = SmallCluster()
     for number in (1, 2, 3):
@@ -183,7 +183,7 @@ def test_a_power_failure_renews_the_ring_at_most_once_for_each_member() -> None:
 @pytest.mark.parametrize(
     ("level", "witness"), [(10, Witness.SILENT), (11, Witness.DISAGREES)], ids=["0.11", "declared"]
 )
-def test_only_those_who_were_there_can_vouch_for_a_machine_that_comes_back(
+def test_only_members_that_knew_a_restored_machine_can_confirm_its_state(
     lost: str, level: int, witness: Witness
 ) -> None:
     """n2's machine is restored from a snapshot and started; the only one that is there was away all the time."""
@@ -208,7 +208,7 @@ def test_only_those_who_were_there_can_vouch_for_a_machine_that_comes_back(
 
 
 @pytest.mark.parametrize("ahead", ["neither", "the ring of one", "the ring of two"])
-def test_two_rings_of_one_version_become_one(ahead: str) -> None:
+def test_two_conflicting_rings_of_the_same_version_converge(ahead: str) -> None:
     """n3 left just after n2's snapshot, so its word is not enough to find out that n2 has voted since."""
     cluster = SmallCluster()
     snapshot = dict(cluster.engines[2].data)
@@ -235,7 +235,7 @@ def test_two_rings_of_one_version_become_one(ahead: str) -> None:
     assert set(tables[0][1]) == {b"sessions", b"carts"}
 
 
-def test_nodes_that_are_all_set_back_decide_again() -> None:
+def test_the_cluster_can_decide_changes_again_after_all_nodes_are_restored_from_snapshots() -> None:
     cluster = SmallCluster()
     snapshots = {number: dict(cluster.engines[number].data) for number in (1, 2, 3)}
     assert isinstance(decide(cluster, 1, b"forgotten", ttl="60"), Admin)
@@ -311,7 +311,7 @@ def grown(founders: int) -> MembershipCluster:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("founders", [1, 2])
-def test_refilled_founders_wait_for_a_member_that_remembers(founders: int) -> None:
+def test_founders_with_new_disks_wait_for_a_member_that_remembers_the_cluster(founders: int) -> None:
     """Two founders: the workers of one host, whose disk is lost."""
     cluster = grown(founders)
     for number in range(1, founders + 3):
@@ -338,12 +338,12 @@ def test_refilled_founders_wait_for_a_member_that_remembers(founders: int) -> No
 
 
 @pytest.mark.sources
-def test_a_refilled_founder_that_begins_anew_is_caught() -> None:
+def test_a_founder_that_starts_a_new_cluster_after_losing_its_disk_is_caught() -> None:
     with caught("refilled-founders-begin-anew"):
-        test_refilled_founders_wait_for_a_member_that_remembers(1)
+        test_founders_with_new_disks_wait_for_a_member_that_remembers_the_cluster(1)
 
 
-def test_nothing_is_answered_before_the_others_have_connected() -> None:
+def test_a_restored_founder_answers_no_request_before_the_others_have_connected() -> None:
     cluster = grown(1)
     cluster.wipe(1)
     cluster.boot(1)
@@ -362,7 +362,7 @@ def file_of(members: int) -> ClusterFile:
     )
 
 
-def test_a_file_is_new_until_a_node_has_served_by_it(tmp_path: Path) -> None:
+def test_a_cluster_file_counts_as_unused_until_a_node_has_served_with_it(tmp_path: Path) -> None:
     path = tmp_path / "cluster.json"
     write_cluster_file(path, file_of(1))
     directory = DataDirectory.open(tmp_path / "n1")
@@ -385,7 +385,7 @@ def test_a_file_is_new_until_a_node_has_served_by_it(tmp_path: Path) -> None:
     other.close()
 
 
-def test_a_node_keeps_its_file_up_to_date(tmp_path: Path) -> None:
+def test_a_node_keeps_its_cluster_file_up_to_date(tmp_path: Path) -> None:
     """So that a copy of any node's file starts any other member on an empty disk, also one that joined later."""
     cluster = grown(1)
     rings = [cluster.founding, cluster.nodes[2].rings.chain.confirmed]

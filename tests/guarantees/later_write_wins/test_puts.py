@@ -49,7 +49,7 @@ def last_write_wins() -> SmallCluster:
 @pytest.mark.parametrize("ahead_ms", AHEAD_MS)
 @pytest.mark.parametrize("context", [None, EMPTY_CONTEXT])
 @pytest.mark.parametrize("late_ms", [1, 40])
-def test_the_later_of_two_puts_stays(ahead_ms: int, context: Context | None, late_ms: int) -> None:
+def test_the_later_of_two_puts_wins(ahead_ms: int, context: Context | None, late_ms: int) -> None:
     """`late_ms` 40: the second coordinator has not heard of the first put."""
     cluster = last_write_wins()
     cluster.ports[1].skew_ms = ahead_ms
@@ -114,7 +114,7 @@ HOUR_MS = 3_600_000
 
 
 @pytest.mark.parametrize("skews_ms", [(HOUR_MS, 0, -HOUR_MS), (0, -HOUR_MS, HOUR_MS), (-HOUR_MS, HOUR_MS, 0)])
-def test_no_write_that_saw_the_other_is_undone_by_a_skewed_or_strobing_clock(skews_ms: tuple[int, int, int]) -> None:
+def test_a_skewed_or_jumping_clock_never_undoes_a_causally_later_write(skews_ms: tuple[int, int, int]) -> None:
     cluster = SmallCluster()
     configure(cluster, conflicts="lww")
     cluster.world.run(20)
@@ -168,7 +168,7 @@ def test_a_put_replaces_values_that_its_coordinator_has_missed(conflicts: str, a
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_second_round_without_a_new_version_is_caught() -> None:
+def test_a_puts_second_round_without_a_new_version_is_caught() -> None:
     with caught("the-second-round-never-makes-a-new-event"):
         test_a_put_replaces_values_that_its_coordinator_has_missed("lww", 60_000)
 
@@ -254,7 +254,7 @@ def test_a_retry_at_another_node_issues_its_own_versions() -> None:
     assert event.value == b"one" and member_of(event.actor) == 1
 
 
-def test_one_of_two_puts_that_race_with_an_increment_stays() -> None:
+def test_one_of_two_puts_that_race_with_an_increment_survives() -> None:
     cluster = TaggedCluster("conflicts=lww")
     for number, (put_ms, other_ms) in enumerate(product(range(3), repeat=2)):
         cluster.ports[cluster.second].skew_ms += 20
@@ -280,7 +280,7 @@ class Links(SmallCluster):
 
 
 @always_writable
-def test_an_answered_put_is_not_sent_again_for_an_earlier_put(conflicts: str) -> None:
+def test_an_acknowledged_put_is_not_repeated_because_of_an_earlier_put(conflicts: str) -> None:
     cluster = Links(defaults=BucketProperties(n=3, r=2, w=2, conflicts=conflicts))
     cluster.put(1, b"k", b"before", w=3)
     cluster.link_ms[1, 2] = 40
@@ -341,7 +341,7 @@ def test_merges_are_associative_and_idempotent(merge: Merge) -> None:
         check(merge(a, b))
 
 
-def test_even_two_contents_under_one_dot_are_merged_alike_everywhere() -> None:
+def test_two_different_values_with_the_same_dot_merge_identically_everywhere() -> None:
     """The protocol rules this out. But if a disk image is restored unnoticed, the replicas must still agree."""
     one = written(None, EMPTY_CONTEXT, A, 10)
     other = written(None, EMPTY_CONTEXT, A, 11)

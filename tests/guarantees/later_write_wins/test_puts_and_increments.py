@@ -42,7 +42,7 @@ def count(cluster: SlowLinks | JitteredCluster, kind: type) -> int:
 @pytest.mark.slow
 @always_writable
 @pytest.mark.parametrize("seed", range(1, 5))
-def test_random_races_fit_a_serial_order(conflicts: str, seed: int) -> None:
+def test_random_races_of_puts_and_increments_are_serializable(conflicts: str, seed: int) -> None:
     cluster, verdicts = JitteredCluster(conflicts, seed), Counter[str]()
     for _ in range(250):
         verdict, calls, final = cluster.random_race()
@@ -167,14 +167,14 @@ def reply_to_reset_write(conflicts: str, before: str, write: str, values: list[b
         ("HSET @ f 1", "HSET @ f 2", b"100", 0),
     ],
 )
-def test_a_write_that_was_reset_replies_as_before_the_reset(
+def test_a_write_that_a_put_has_reset_gets_the_reply_from_before_the_reset(
     conflicts: str, before: str, write: str, value: bytes, reply: int
 ) -> None:
     assert reply_to_reset_write(conflicts, before, write, [value]) == reply
 
 
 @always_writable
-def test_a_write_that_was_reset_is_unknown_if_another_may_have_come_before_it(conflicts: str) -> None:
+def test_a_reset_write_has_an_unknown_outcome_if_another_write_may_have_preceded_it(conflicts: str) -> None:
     reply = reply_to_reset_write(conflicts, "INCRBY @ 8", "INCR @", [b"100", b"200"])
     assert str(reply).startswith("UNKNOWN")
 
@@ -183,7 +183,9 @@ def test_a_write_that_was_reset_is_unknown_if_another_may_have_come_before_it(co
 @pytest.mark.parametrize(
     ("missed", "write"), [(Change(ADD, HASH + b"n", 5), "HINCRBY @ n 1"), (Change(REMOVE, HASH + b"n"), "HSET @ n 1")]
 )
-def test_a_write_is_unknown_if_a_removal_hides_an_acknowledged_one(fields: int, missed: Change, write: str) -> None:
+def test_a_write_has_an_unknown_outcome_if_a_removal_hides_an_acknowledged_write(
+    fields: int, missed: Change, write: str
+) -> None:
     cluster, answers = SlowLinks("siblings"), []
     first, second, third = cluster.first, cluster.second, third_of(cluster)
 
@@ -240,7 +242,9 @@ def overtaken_put(conflicts: str, missed: str, meanwhile: str, delete=False, ske
 @always_writable
 @pytest.mark.parametrize("missed", ["INCRBY @ 5", "SADD @ a", adding("SADD", "m", 200)], ids=["sum", "set", "large"])
 @pytest.mark.parametrize("delete", [False, True])
-def test_an_overtaken_put_replaces_what_was_acknowledged_before(conflicts: str, missed: str, delete: bool) -> None:
+def test_an_overtaken_put_still_replaces_the_writes_acknowledged_before_it(
+    conflicts: str, missed: str, delete: bool
+) -> None:
     cluster, answer = overtaken_put(conflicts, missed, "KV.GET @", delete)
     assert isinstance(answer, PutResult)
     assert shown(cluster, "GET @") == (None if delete else b"100")
@@ -249,13 +253,15 @@ def test_an_overtaken_put_replaces_what_was_acknowledged_before(conflicts: str, 
 @pytest.mark.sources
 def test_an_overtaken_put_that_leaves_older_elements_is_caught() -> None:
     with caught("an-overtaken-put-leaves-older-cells"):
-        test_an_overtaken_put_replaces_what_was_acknowledged_before("siblings", "INCRBY @ 5", False)
+        test_an_overtaken_put_still_replaces_the_writes_acknowledged_before_it("siblings", "INCRBY @ 5", False)
 
 
 @always_writable
 @pytest.mark.parametrize("missed", ["INCRBY @ 5", "SADD @ a", adding("SADD", "m", 200)], ids=["sum", "set", "large"])
 @pytest.mark.parametrize("forgets", FORGETS)
-def test_a_missed_write_with_a_fast_clock_may_be_a_later_one(conflicts: str, missed: str, forgets: bool) -> None:
+def test_a_missed_write_with_a_fast_clock_is_treated_as_possibly_later(
+    conflicts: str, missed: str, forgets: bool
+) -> None:
     _, answer = overtaken_put(conflicts, missed, "KV.GET @", delete=True, skew_ms=5_000, forgets=forgets)
     assert isinstance(answer, Failure) and answer.kind == "unknown"
 
@@ -268,7 +274,7 @@ def test_an_overtaken_put_has_an_unknown_outcome_if_later_increments_continue_ol
 
 
 @always_writable
-def test_increments_that_build_on_the_put_alone_stay(conflicts: str) -> None:
+def test_increments_that_build_only_on_the_put_survive(conflicts: str) -> None:
     cluster, answer = overtaken_put(conflicts, "SET @ 5", "INCR @")
     assert isinstance(answer, PutResult) or answer.kind == "unknown"
     assert shown(cluster, "GET @") == b"101"
@@ -277,7 +283,7 @@ def test_increments_that_build_on_the_put_alone_stay(conflicts: str) -> None:
 @always_writable
 @pytest.mark.parametrize("forgets", FORGETS)
 @pytest.mark.parametrize("delete", [False, True])
-def test_an_increment_after_a_put_that_has_missed_nothing_stays(conflicts: str, forgets: bool, delete: bool) -> None:
+def test_an_increment_survives_after_a_put_that_missed_no_write(conflicts: str, forgets: bool, delete: bool) -> None:
     cluster, answer = overtaken_put(conflicts, "GET @", "INCR @", delete, forgets=forgets)
     assert answer.kind == "unknown" if forgets else isinstance(answer, PutResult)
     assert shown(cluster, "GET @") == (b"1" if delete else b"101")
@@ -306,7 +312,7 @@ def test_a_replica_learns_of_the_put_in_the_second_round_of_its_own_increment(co
 
 
 @always_writable
-def test_a_fallback_learns_of_the_put_from_a_hint(conflicts: str) -> None:
+def test_a_fallback_learns_of_a_concurrent_put_from_a_hint(conflicts: str) -> None:
     cluster, answers = SlowLinks(conflicts), []
     first, third, fallback = cluster.first, third_of(cluster), cluster.fallback
     cluster.kill(cluster.second)
@@ -335,7 +341,7 @@ def test_a_delete_that_has_missed_only_strings_leaves_a_later_increment(conflict
     assert shown(cluster, "GET @") == b"1"
 
 
-def test_an_increment_that_has_read_the_put_stays() -> None:
+def test_an_increment_that_has_read_the_put_survives() -> None:
     cluster, answers = SlowLinks("siblings"), []
     first, third, fallback = cluster.first, third_of(cluster), cluster.fallback
     cluster.kill(cluster.second)
@@ -354,7 +360,7 @@ def test_an_increment_that_has_read_the_put_stays() -> None:
 
 @always_writable
 @pytest.mark.parametrize("missed", ["INCRBY @ 5", "SADD @ a"])
-def test_a_delete_of_its_value_overtakes_the_put_and_leaves_older_elements(conflicts: str, missed: str) -> None:
+def test_deleting_the_value_of_a_put_in_flight_leaves_older_elements(conflicts: str, missed: str) -> None:
     cluster, answers = SlowLinks(conflicts), []
     first, second, third = cluster.first, cluster.second, third_of(cluster)
     cluster.held = {link: [] for other in (first, second) for link in ((other, third), (third, other))}
@@ -386,7 +392,7 @@ def test_a_put_that_was_replaced_in_flight_does_not_return(write: str, left: byt
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("operation", [0, 7])
-def test_one_replica_can_forbid_a_second_round_whatever_the_others_report(operation: int) -> None:
+def test_one_replica_can_veto_a_puts_second_round(operation: int) -> None:
     cluster, answers = SlowLinks("siblings"), []
     first, second, third = cluster.first, cluster.second, third_of(cluster)
     cluster.held = {(first, third): [], (second, third): []}
@@ -418,7 +424,7 @@ HIDDEN_WRITES = {
 
 @pytest.mark.extended
 @always_writable
-def test_the_reply_agrees_with_the_stored_value(conflicts: str) -> None:
+def test_the_reply_to_a_racing_put_agrees_with_the_stored_value(conflicts: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     for key, (write, hidden, reply, read, value) in enumerate(HIDDEN_WRITES.values()):
         context = cluster.call(cluster.first, on_numbered_key(key, f"{write}; KV.GET @"))[0].decode()

@@ -41,7 +41,7 @@ def with_a_missed_put(ahead_ms: float) -> SmallCluster:
 
 
 @pytest.mark.parametrize("new", [None, b"new"])
-def test_a_write_that_read_the_first_round_also_replaces_the_second(new: bytes | None) -> None:
+def test_a_write_that_read_a_puts_first_round_also_replaces_its_second_round(new: bytes | None) -> None:
     cluster = with_a_missed_put(ahead_ms=50)
     cluster.delay_ms.update({1: 30, 3: 1})
     put: list[Any] = []
@@ -110,7 +110,7 @@ SEEDS = 60
 
 
 @pytest.mark.parametrize("write", WRITES)
-def test_a_replica_that_gets_the_change_first_does_not_make_the_put_repeat(write: str) -> None:
+def test_a_replica_that_receives_an_edit_before_its_put_does_not_make_the_put_repeat(write: str) -> None:
     cluster = SlowLinks("lww")
     (editor, other, setter), _ = cluster.preference_list(b"{k}")
     cluster.held = {(setter, other): [], (editor, setter): []}
@@ -125,7 +125,7 @@ def test_a_replica_that_gets_the_change_first_does_not_make_the_put_repeat(write
 
 @pytest.mark.parametrize("line", PUTS)
 @pytest.mark.parametrize("write", WRITES)
-def test_a_second_round_that_crosses_the_change_stays_hidden(write: str, line: str) -> None:
+def test_a_puts_second_round_stays_hidden_if_it_races_with_an_edit(write: str, line: str) -> None:
     cluster = SlowLinks("siblings")
     (editor, other, setter), _ = cluster.preference_list(b"{k}")
     cluster.held = {link: [] for node in (editor, other) for link in ((setter, node), (node, setter))}
@@ -174,7 +174,7 @@ def stored(cluster: SlowLinks, node: int) -> list[Sibling]:
     return record_at(cluster, node, b"{k}").siblings
 
 
-def test_a_hidden_second_round_counts_as_replaced_for_a_retry() -> None:
+def test_a_retry_treats_a_hidden_second_round_as_replaced() -> None:
     cluster = SlowLinks("siblings")
     setter = cross_an_append(cluster)
     cluster.call(setter, "KV.PUT b:{k} v OP 7")
@@ -340,7 +340,7 @@ def test_the_second_round_of_a_retried_delete_keeps_a_write_that_has_read_it(con
 
 
 @always_writable
-def test_the_second_round_of_a_first_attempt_keeps_an_increment_of_its_retry(conflicts: str) -> None:
+def test_the_second_round_of_a_put_keeps_an_increment_made_on_its_retry(conflicts: str) -> None:
     cluster, (editor, other, setter) = held_back(conflicts)
     first = cluster.begin(setter, "KV.PUT b:{k} 100 OP 7")
     retry = cluster.begin(other, "KV.PUT b:{k} 100 OP 7 MARKED")
@@ -355,7 +355,7 @@ def test_the_second_round_of_a_first_attempt_keeps_an_increment_of_its_retry(con
 
 
 @pytest.mark.parametrize("order", [1, -1])
-def test_an_increment_and_a_second_round_do_not_each_remove_one_attempt(order: int) -> None:
+def test_a_retried_put_survives_a_race_between_an_increment_and_its_second_round(order: int) -> None:
     cluster, (editor, *others) = held_back("siblings")
     first, second = others[::order]
     retry = cluster.begin(second, "KV.PUT b:{k} 100 OP 7 MARKED")
@@ -369,7 +369,7 @@ def test_an_increment_and_a_second_round_do_not_each_remove_one_attempt(order: i
     assert increment.replies() == [101] and not isinstance(retry.replies()[0], Exception)
 
 
-def test_a_put_that_a_retry_has_replaced_does_not_remove_the_write_that_ended_the_retry() -> None:
+def test_a_put_replaced_by_its_retry_does_not_remove_a_later_write() -> None:
     cluster, (editor, other, setter) = held_back("siblings")
     cluster.begin(setter, "KV.PUT b:{k} v OP 7")
     context = cluster.call(setter, "KV.GET b:{k} R 1")[0].decode()
@@ -382,7 +382,7 @@ def test_a_put_that_a_retry_has_replaced_does_not_remove_the_write_that_ended_th
     assert final_values(cluster) == [b"u"]
 
 
-def test_last_write_wins_keeps_the_same_attempt_at_an_edit_in_every_order_of_merges() -> None:
+def test_last_write_wins_picks_the_same_edit_attempt_in_every_merge_order() -> None:
     ended = (name_of_operation(7),)
     edit, its_retry = [Sibling(actor, 1, time, b"new", operation=8, ended=ended) for actor, time in ((2, 5), (1, 6))]
     records = [Record({one.actor: 1}, [one]) for one in (edit, its_retry, Sibling(3, 1, 7, b"v", operation=7))]
@@ -424,7 +424,7 @@ def test_the_second_round_of_a_set_keeps_an_increment_of_its_value() -> None:
     assert "UNKNOWN" in str(put.replies()[0])
 
 
-def test_an_attempt_that_a_partition_holds_back_for_long_stays_hidden() -> None:
+def test_a_put_attempt_that_a_long_partition_delays_stays_hidden() -> None:
     cluster = SlowLinks("siblings")
     cluster.part(cluster.first, cluster.fallback)
     for node in (cluster.first, cluster.second):

@@ -200,7 +200,7 @@ def test_the_later_ttl_change_wins_whichever_command_replaced_the_value(conflict
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_dropped_lifetime_that_wins_is_caught() -> None:
+def test_a_discarded_ttl_that_wins_a_merge_is_caught() -> None:
     with caught("a-dropped-lifetime-beats-a-later-one"):
         test_the_later_ttl_change_wins_whichever_command_replaced_the_value("siblings", "DEL b:k")
 
@@ -229,16 +229,14 @@ def test_the_later_ttl_change_wins_whichever_command_makes_it(
 @always_writable
 @pytest.mark.parametrize("concurrent", ["EXPIRE b:k 3600", "EXPIRE b:k 3600; SET b:k 123 KEEPTTL"])
 @pytest.mark.parametrize("later", ["EXPIRE b:k 600", "EXPIRE b:k 600; SET b:k 124 KEEPTTL"])
-def test_a_longer_lifetime_of_the_edit_still_beats_a_concurrent_one(
-    conflicts: str, concurrent: str, later: str
-) -> None:
+def test_an_edit_with_a_longer_ttl_beats_a_concurrent_ttl_change(conflicts: str, concurrent: str, later: str) -> None:
     cluster = edit_survives(conflicts, "SET b:k 1", "EXPIRE b:k 300", "DEL b:k")
     cluster.call(cluster.first, concurrent)
     cluster.call(cluster.second, later)
     assert lifetime_in_the_end(cluster) == 3600
 
 
-def test_a_change_that_was_replaced_does_not_return_when_the_delete_arrives() -> None:
+def test_a_replaced_ttl_change_does_not_return_when_the_delete_arrives() -> None:
     cluster = RedisCluster("w=1", "r=1")
     editor, replica = cluster.first, cluster.second
     cluster.call(editor, "SET b:k 1")
@@ -254,7 +252,7 @@ def test_a_change_that_was_replaced_does_not_return_when_the_delete_arrives() ->
     assert lifetime_in_the_end(cluster) == 3600
 
 
-def test_without_a_replacement_the_originals_longer_ttl_beats_that_of_the_edit() -> None:
+def test_the_longer_ttl_of_a_value_that_was_not_replaced_beats_the_ttl_of_its_edit() -> None:
     cluster = RedisCluster("w=1", "r=1")
     cluster.call(cluster.first, "SET b:k 1")
     cluster.on_both_sides("EXPIRE b:k 3600", "APPEND b:k 2; EXPIRE b:k 600")
@@ -298,7 +296,7 @@ INTERRUPTIONS = [
 
 @pytest.mark.sources
 @always_writable
-def test_the_reply_describes_the_value_that_gets_the_ttl(conflicts: str) -> None:
+def test_the_reply_to_a_ttl_change_describes_the_value_that_got_the_ttl(conflicts: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     for key, (created, command, between, reply, ttl_s) in enumerate(INTERRUPTIONS):
         cluster.call(cluster.first, on_numbered_key(key, created))
@@ -324,7 +322,7 @@ def test_persist_finds_the_ttl_of_the_bucket_on_a_new_value() -> None:
 
 @pytest.mark.sources
 @every_kind
-def test_an_increment_with_a_lifetime_does_not_give_it_to_the_next_value(conflicts: str) -> None:
+def test_the_ttl_of_an_increment_does_not_pass_to_the_next_value(conflicts: str) -> None:
     """HTTP's `?ttl=` on a counter that has a string beside it."""
     cluster = TaggedCluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, "SET @ 4"))

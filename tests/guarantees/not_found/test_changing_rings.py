@@ -160,7 +160,7 @@ def test_no_read_misses_a_write_made_under_another_ring_version(older: str, newe
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_stage_that_waits_for_no_confirmation_is_caught() -> None:
+def test_a_plan_stage_that_waits_for_no_confirmation_is_caught() -> None:
     with caught("stages-do-not-wait-for-confirmations"):
         test_no_read_misses_a_write_made_under_another_ring_version(READ_OLD, AFTER, (1, 5))
 
@@ -299,7 +299,7 @@ def test_the_quorums_of_an_empty_bucket_change_quickly() -> None:
     assert cluster.world.now_ms - began_ms < 100, "a message takes a millisecond here"
 
 
-def test_changing_a_large_bucket_replies_quickly_with_its_future_properties() -> None:
+def test_changing_a_large_bucket_replies_quickly_with_the_pending_properties() -> None:
     cluster = MembershipCluster(3, anti_entropy=True)
     configure(cluster, n="1")
     for key in RAISED_KEYS:

@@ -64,7 +64,7 @@ def test_a_value_is_found_as_long_as_one_replica_is_reachable() -> None:
 
 
 @pytest.mark.parametrize("down", [0, 1, 2])
-def test_not_found_needs_r_replicas(down: int) -> None:
+def test_a_not_found_reply_needs_answers_from_r_replicas(down: int) -> None:
     cluster, write_replicas, fallbacks = with_homes_down(3)
     for home in write_replicas[down:]:
         cluster.join(home)
@@ -278,7 +278,7 @@ def test_a_disk_that_is_filled_from_too_few_replicas_is_caught() -> None:
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_an_empty_store_that_answers_is_caught() -> None:
+def test_an_empty_store_that_answers_reads_before_it_is_filled_is_caught() -> None:
     with caught("an-empty-store-answers-as-if-it-were-filled"):
         test_a_key_is_not_absent_while_the_only_replica_that_has_it_is_down("true")
 

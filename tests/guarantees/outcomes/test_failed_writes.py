@@ -146,7 +146,7 @@ def set_bucket(cluster: SmallCluster, bucket: bytes, **changes: str) -> None:
 
 @pytest.mark.parametrize("delete", [False, True])
 @pytest.mark.parametrize("raised_to", ["4", "5"])
-def test_a_put_is_unknown_if_only_new_replicas_could_vouch_for_it(raised_to: str, delete: bool) -> None:
+def test_a_put_has_an_unknown_outcome_if_only_new_replicas_could_confirm_it(raised_to: str, delete: bool) -> None:
     cluster, (first, second, third), others = one_copy_out_of_reach()
     cluster.kill(second)
     cluster.join(third)
@@ -187,7 +187,7 @@ def test_a_restarted_put_remembers_which_replicas_are_being_filled(delete: bool,
 
 
 @pytest.mark.parametrize("line", ["APPEND b:k 2", "SET b:k 2 KEEPTTL"])
-def test_an_edit_that_meets_a_conversion_is_unavailable_and_changes_nothing(
+def test_an_edit_during_a_bucket_conversion_is_unavailable_and_changes_nothing(
     line: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = TaggedCluster()
@@ -202,7 +202,7 @@ def test_an_edit_that_meets_a_conversion_is_unavailable_and_changes_nothing(
 @pytest.mark.every_case
 @pytest.mark.parametrize("creation", ["SET b:k v", "SADD b:k a", "PING"])
 @pytest.mark.parametrize("origin", ["first", "fallback"])
-def test_an_expire_that_meets_a_conversion_is_unavailable_and_changes_nothing(creation: str, origin: str) -> None:
+def test_an_expire_during_a_bucket_conversion_is_unavailable_and_changes_nothing(creation: str, origin: str) -> None:
     cluster, replies = TaggedCluster(), []
     node = getattr(cluster, origin)
     before = cluster.call(node, f"{creation}; TTL b:k")
@@ -250,7 +250,7 @@ def test_commands_after_a_refused_select_do_not_run_in_the_old_database() -> Non
     assert replies[2:] == ["OK", "None"]
 
 
-def test_a_client_that_reads_no_replies_never_gets_them_out_of_step() -> None:
+def test_replies_stay_in_order_for_a_client_that_does_not_read_them() -> None:
     session = Session()
     replies = pipelined(session, ("CLIENT", "REPLY", "OFF"), ("SET", "k", "v"), ("CLIENT", "REPLY", "ON"))
     assert replies == ["OK"] and len(session.store.requests) == 1

@@ -44,7 +44,7 @@ def never_settled(cluster: TaggedCluster, client: Session) -> Any:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("value", [b"", bytes(range(256)) * 100 + b"; taken=,"], ids=["empty", "binary"])
-def test_the_error_carries_the_whole_popped_value(value: bytes) -> None:
+def test_the_error_of_a_failed_pop_carries_the_whole_popped_value(value: bytes) -> None:
     cluster = TaggedCluster()
     ports = cluster.ports[cluster.second]
     client = Session(server=RespServer(cluster.nodes[cluster.second], ports, ports))
@@ -54,7 +54,7 @@ def test_the_error_carries_the_whole_popped_value(value: bytes) -> None:
 
 
 @pytest.mark.slow
-def test_the_error_carries_all_members_of_a_long_pop() -> None:
+def test_the_error_of_a_failed_multi_member_pop_carries_all_popped_members() -> None:
     cluster, members = TaggedCluster(), {b"m%d" % number for number in range(3_000)}
     cluster.call(cluster.first, on_key(f"SADD @ {b' '.join(members).decode()}"))
     delivered = cluster.call(cluster.second, on_key("SPOP @ 1400"))
@@ -138,7 +138,7 @@ class Pipeline(Session):
 
 
 @pytest.mark.parametrize(("conflicts", "creation", "pop"), POPS)
-def test_the_element_stays_if_the_client_leaves_during_an_earlier_reply(
+def test_a_pop_removes_nothing_if_its_client_disconnects_during_an_earlier_reply(
     conflicts: str, creation: str, pop: str
 ) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
@@ -231,7 +231,7 @@ def stalled_server(cluster: TaggedCluster) -> RespServer:
 
 @pytest.mark.parametrize(("conflicts", "creation", "pop"), POPS)
 @pytest.mark.parametrize("read_after_ms", [0, CLIENT_SWEEP_INTERVAL_MS + 1], ids=["before the sweep", "after it"])
-def test_the_element_stays_if_the_client_has_left_during_a_stall(
+def test_a_pop_removes_nothing_if_its_client_disconnects_while_the_node_stalls(
     conflicts: str, creation: str, pop: str, read_after_ms: int
 ) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")

@@ -64,7 +64,7 @@ class RetryingCluster(RedisCluster):
     ],
 )
 @pytest.mark.parametrize("age_ms", [3_000, 2 * CLOCK_SKEW_MAX_MS])
-def test_a_retry_leaves_later_writes_alone(conflicts: str, kind: str, later: str, age_ms: int) -> None:
+def test_a_retried_collection_write_keeps_later_writes(conflicts: str, kind: str, later: str, age_ms: int) -> None:
     cluster = RetryingCluster(f"conflicts={conflicts}")
     assert isinstance(cluster.attempt(kind), bytes)
     cluster.call(cluster.second, f"{later}; wait 3000; PING")
@@ -74,7 +74,7 @@ def test_a_retry_leaves_later_writes_alone(conflicts: str, kind: str, later: str
 
 
 @every_kind
-def test_an_immediate_retry_is_not_applied_twice_either(conflicts: str) -> None:
+def test_an_immediate_retry_is_not_applied_twice(conflicts: str) -> None:
     cluster = RetryingCluster(f"conflicts={conflicts}")
     cluster.attempt("set")
     assert cluster.call(cluster.second, "SREM b:k f") == 1
@@ -113,7 +113,7 @@ def test_a_retry_is_applied_if_the_first_attempt_never_arrived(conflicts: str, e
         ("stream", '{"entries":[["2-0",["f","x"]],["3-0",["f","y"]],["4-0",["f","z"]]]}', "XLEN b:k", "XDEL b:k 2-0"),
     ],
 )
-def test_the_retry_of_a_part_is_applied_once(kind: str, part: str, size: str, removal: str) -> None:
+def test_a_retried_part_of_a_large_put_is_applied_once(kind: str, part: str, size: str, removal: str) -> None:
     cluster = RetryingCluster("conflicts=none")
     retry = f"KV.PUTPART b:k 2 application/vnd.quorate.{kind}+json {part} RETRY"
     cluster.attempt(kind)
@@ -130,7 +130,7 @@ def part(kind: str, begin: int, end: int) -> str:
 
 @pytest.mark.parametrize(("conflicts", "kind"), EVERY_TYPE)
 @pytest.mark.parametrize("members", [100, 1_000])
-def test_the_retry_of_a_first_part_is_done_after_later_parts(conflicts: str, kind: str, members: int) -> None:
+def test_a_retried_first_part_counts_as_done_after_later_parts_arrived(conflicts: str, kind: str, members: int) -> None:
     cluster = RetryingCluster(f"conflicts={conflicts}")
     cluster.attempt(kind, document=large(kind, 0, members))
     expiry_ms = cluster.call(1, "EXPIRE b:k 100; PEXPIRETIME b:k")
@@ -221,7 +221,7 @@ def test_a_retried_put_keeps_a_later_increment(conflicts):
 
 @always_writable
 @small_and_paged
-def test_members_that_arrive_after_the_retry_has_read_stay(conflicts, counters):
+def test_a_retry_keeps_members_that_arrive_after_its_read(conflicts, counters):
     cluster = cluster_of(conflicts, 3, fanout=4)
     first, _, third = cluster.preference_list(b"k")[0]
     assert isinstance(coordinated(cluster, third, DELETE), PutResult)

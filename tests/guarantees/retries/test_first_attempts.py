@@ -88,7 +88,7 @@ def test_a_late_retry_does_not_bring_a_deleted_value_back() -> None:
     assert cluster.values(2, b"k", r=3) == [b"two"]
 
 
-def test_the_id_of_a_deleted_write_is_refused_for_another() -> None:
+def test_the_operation_id_of_a_deleted_write_cannot_be_reused_for_another_write() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"one", operation=OPERATION)
     cluster.delete(2, b"k", None)
@@ -125,7 +125,7 @@ def test_a_coordinator_that_missed_the_retry_learns_that_it_was_replaced(later: 
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("later", [None, b"two"])
-def test_a_first_attempt_that_is_late_does_not_undo_what_came_after_its_retry(later: bytes | None) -> None:
+def test_a_late_first_attempt_does_not_undo_writes_made_after_its_retry(later: bytes | None) -> None:
     """It hears of the later write in its first round, and must not replace that in its second."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"before", w=3)
@@ -196,7 +196,9 @@ def listed(cluster: TaggedCluster) -> int:
         ("wait 120000; SET b:{k} new PX 10", ()),
     ],
 )
-def test_the_first_attempt_stays_replaced(conflicts: str, lines: str, left: tuple[bytes, ...]) -> None:
+def test_a_first_attempt_stays_replaced_once_its_retry_was_replaced(
+    conflicts: str, lines: str, left: tuple[bytes, ...]
+) -> None:
     cluster = after_a_failure(conflicts)
     assert not isinstance(cluster.call(cluster.second, lines.replace("@", read_token(cluster))), Exception)
     assert values_after_return(cluster) == {left}
@@ -210,7 +212,7 @@ def test_a_write_that_merges_retried_siblings_remembers_them_all() -> None:
     assert values_after_return(cluster) == {()}
 
 
-def test_a_returning_node_finds_the_retries_that_a_context_lacks() -> None:
+def test_a_returning_node_looks_up_the_retries_that_a_context_does_not_list() -> None:
     cluster = after_a_failure()
     token = read_token(cluster)
     assert len(token) < 400
@@ -227,7 +229,7 @@ def test_a_node_that_cannot_find_the_retries_refuses_the_context() -> None:
 
 
 @pytest.mark.extended
-def test_a_fallback_may_hold_the_attempt_for_long() -> None:
+def test_a_first_attempt_stays_replaced_however_long_a_fallback_holds_it() -> None:
     cluster = TaggedCluster()
     isolate(cluster, cluster.fallback)
     cluster.world.run(2_000)
@@ -253,7 +255,7 @@ def test_the_list_of_retries_shrinks_once_all_attempts_have_arrived(line: str) -
 
 
 @pytest.mark.sources
-def test_a_full_key_refuses_retries_and_accepts_other_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_key_with_a_full_retry_list_refuses_retries_and_accepts_other_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retention, "RETRIES_MAX", CLIENTS)
     cluster = after_a_failure(clients=CLIENTS - 1)
     refused = retry(cluster, CLIENTS)
@@ -444,7 +446,7 @@ class LateSecondRound(ConversionCluster):
 @to_single_values
 @ORDERS
 @pytest.mark.parametrize("between", [False, True], ids=["alone", "beside another value"])
-def test_a_second_round_and_the_change_do_not_each_remove_one_attempt(
+def test_a_retried_put_survives_a_race_between_an_edit_and_its_second_round(
     conflicts: str, nodes: tuple[int, ...], between: bool
 ) -> None:
     cluster, (first, late, other), replies = LateSecondRound(), nodes, list[Any]()

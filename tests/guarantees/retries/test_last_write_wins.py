@@ -73,7 +73,7 @@ def test_a_later_write_replaces_the_first_attempt_too(lines: str, left: tuple[by
         ("RENAME b:{k} b:{k}2; GET b:{k}2", b"7"),
     ],
 )
-def test_the_losing_write_stays_hidden(lines: str, reply: object) -> None:
+def test_a_write_that_lost_by_last_write_wins_stays_hidden(lines: str, reply: object) -> None:
     cluster = after_a_lost_retry()
     assert [one.value for one in held(cluster, cluster.second) if is_loser(one)] == [b"lost"]
     assert cluster.call(cluster.second, lines) == reply
@@ -120,7 +120,7 @@ def test_the_retry_of_a_put_that_lost_to_an_older_value_replaces_it() -> None:
     assert values_after_return(cluster) == {(b"new",)}
 
 
-def test_a_late_retry_of_a_put_that_lost_is_neither_done_nor_applied() -> None:
+def test_a_late_retry_of_a_put_that_lost_is_not_applied_or_reported_as_done() -> None:
     cluster = after_a_lost_race()
     cluster.world.run(30_000)
     retried = cluster.put(third_of(cluster), KEY, b"new", operation=25, repeated=True, age_ms=31_500)
@@ -156,7 +156,7 @@ def race(winner: str = "", third_misses_the_loser: bool = False) -> tuple[Tagged
 @pytest.mark.extended
 @pytest.mark.parametrize("winner", ["SET @ 7", "SET @ 7; DEL @"])
 @pytest.mark.parametrize("end", ["SREM @ a", "wait 30000"])
-def test_the_losing_write_is_removed_when_a_collection_replaces_the_winner(winner: str, end: str) -> None:
+def test_the_losing_write_is_removed_when_a_set_or_hash_replaces_the_winner(winner: str, end: str) -> None:
     cluster, first, third = race(winner, third_misses_the_loser=True)
     assert cluster.call(third, on_numbered_key(0, "SADD @x a; SUNIONSTORE @ @x; EXPIRE @ 30")) == 1
     cluster.heal()
@@ -174,7 +174,9 @@ def test_a_retry_of_the_winner_is_not_written_again() -> None:
 @pytest.mark.parametrize(
     ("winner", "addition", "left"), [("SET @ 7", "INCR @", [b"7"]), ("SET @ 7; DEL @", "SADD @ a", [])]
 )
-def test_the_losing_write_is_collected_beside_elements(winner: str, addition: str, left: list[bytes]) -> None:
+def test_the_losing_write_is_garbage_collected_in_a_key_that_has_elements(
+    winner: str, addition: str, left: list[bytes]
+) -> None:
     cluster, first, _ = race(winner)
     cluster.call(first, on_numbered_key(0, addition))
     record = collected(decode_record(cluster.bodies(RACED_KEY)[first - 1]), cluster.ports[first].wall_ms() + YEAR_MS)

@@ -135,14 +135,14 @@ def test_no_command_sees_the_retry_before_the_background_check_has_run(conflicts
 
 
 @always_writable
-def test_a_deleted_key_stays_deleted(conflicts: str) -> None:
+def test_a_late_retry_does_not_revive_a_deleted_key(conflicts: str) -> None:
     cluster = replaced(conflicts)
     assert cluster.call(cluster.near[0], "DEL b:{k}") == 1
     assert cluster.shown_after_heal() == {()}
 
 
 @pytest.mark.usefixtures("no_background")
-def test_an_expired_key_is_not_listed() -> None:
+def test_a_late_retry_does_not_make_an_expired_key_appear_in_listings() -> None:
     cluster = replaced("lww", "fallbacks")
     near = cluster.near[0]
     assert isinstance(cluster.put(near, KEY, b"new", cluster.get(near, KEY).context, ttl_ms=10), PutResult)
@@ -154,7 +154,7 @@ def test_an_expired_key_is_not_listed() -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize("edit", ["APPEND b:{k} +", "GETSET b:{k} +", "GETDEL b:{k}"])
 @always_writable
-def test_edits_and_pops_replace_the_retry(conflicts: str, edit: str) -> None:
+def test_edits_and_pops_replace_a_retried_write(conflicts: str, edit: str) -> None:
     cluster = Split(conflicts)
     cluster.near, cluster.far = cluster.far, cluster.near
     cluster.ports[cluster.far[0]].skew_ms = 40_000
@@ -176,7 +176,7 @@ def test_one_write_can_replace_more_siblings_than_it_can_list() -> None:
 
 
 @pytest.mark.parametrize(("conflicts", "values"), [("siblings", (b"new", b"old")), ("lww", (b"old",))])
-def test_a_retry_without_a_first_attempt_stays(conflicts: str, values: tuple[bytes, ...]) -> None:
+def test_a_retry_is_kept_if_its_first_attempt_never_arrived(conflicts: str, values: tuple[bytes, ...]) -> None:
     cluster = Split(conflicts)
     cluster.put(cluster.near[0], KEY, b"other", operation=PUT + 1)
     assert isinstance(cluster.retry(cluster.far[0]), PutResult)
@@ -200,7 +200,7 @@ def test_one_surviving_disk_is_enough_to_recognise_the_retry(side: str, lost: in
     assert {tuple(cluster.values(node, KEY)) for node in cluster.running()} == {(b"new",)}
 
 
-def test_the_replicas_keep_asking_until_the_fallbacks_are_back() -> None:
+def test_replicas_repeat_the_retry_check_until_the_fallbacks_are_back() -> None:
     cluster = replaced("siblings", "fallbacks")
     cluster.heal_until_they_meet()
     for node in cluster.nodes.copy():
@@ -237,7 +237,7 @@ def test_a_fallback_does_not_apply_the_retry_over_the_later_writes(conflicts: st
 
 
 @pytest.mark.extended
-def test_the_value_stays_replaced_between_healthy_regions() -> None:
+def test_a_late_retry_does_not_revive_a_replaced_value_in_another_region() -> None:
     cluster = Regions()
     cluster.between_regions_ms = 400
     assert isinstance(cluster.put(EU, KEY, b"old", operation=PUT), PutResult)
@@ -269,7 +269,7 @@ def cross_a_second_round(cluster: SlowLinks, line: str, writes: int) -> list[lis
 
 
 @pytest.mark.parametrize("line", PUTS)
-def test_a_second_round_stays_replaced_too(line: str) -> None:
+def test_a_late_second_round_does_not_revive_a_replaced_value(line: str) -> None:
     assert cross_a_second_round(SlowLinks("siblings"), line, WRITES) == [[b"new"]] * 4
 
 
@@ -311,7 +311,7 @@ def test_a_write_that_loses_by_time_keeps_its_operation_ids() -> None:
     assert cluster.shown_after_heal() == {(b"new",)}
 
 
-def test_increments_beside_a_retry_do_not_repeat_the_check() -> None:
+def test_increments_on_a_retried_key_do_not_repeat_the_retry_check() -> None:
     cluster = Split("lww")
     cluster.put(cluster.near[0], KEY, b"other", operation=PUT + 1)
     cluster.put(cluster.far[0], KEY, b"5", operation=PUT, repeated=True, age_ms=5)
@@ -323,7 +323,7 @@ def test_increments_beside_a_retry_do_not_repeat_the_check() -> None:
 
 
 @pytest.mark.usefixtures("no_background")
-def test_a_node_that_cannot_store_the_answers_asks_again() -> None:
+def test_a_node_that_cannot_store_the_result_of_a_retry_check_asks_again() -> None:
     cluster = replaced("lww", "fallbacks")
     cluster.heal()
     cluster.world.run(5_000)

@@ -53,7 +53,9 @@ def fill(cluster: ImportCluster, conflicts: str, then: str) -> dict[str, str]:
 @pytest.mark.extended
 @every_kind
 @pytest.mark.parametrize("held", ["PING", "SET @ old EX 7000", "SADD @ old; EXPIRE @ 7000", "HSET @ f 1; PERSIST @"])
-def test_writes_renew_the_ttl_of_the_new_bucket(tmp_path, monkeypatch, conflicts: str, held: str) -> None:
+def test_writes_to_an_imported_key_renew_the_ttl_of_the_new_bucket(
+    tmp_path, monkeypatch, conflicts: str, held: str
+) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, conflicts)
     writes = fill(cluster, conflicts, "PING")
     for key in writes:
@@ -68,7 +70,7 @@ def test_writes_renew_the_ttl_of_the_new_bucket(tmp_path, monkeypatch, conflicts
 @pytest.mark.extended
 @every_kind
 @pytest.mark.parametrize(("then", "target_ttl"), [("PERSIST @", 300), ("PEXPIRE @ 50500", 300), ("PING", 0)])
-def test_other_ttls_are_imported_exactly(tmp_path, monkeypatch, conflicts: str, then: str, target_ttl: int) -> None:
+def test_explicit_ttls_are_imported_exactly(tmp_path, monkeypatch, conflicts: str, then: str, target_ttl: int) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, conflicts, target_ttl)
     writes = fill(cluster, conflicts, then)
     body = cluster.export()
@@ -88,7 +90,7 @@ def test_each_sibling_keeps_its_own_ttl(tmp_path, monkeypatch) -> None:
     assert renewed[0] > cluster.now_ms() + 290_000 and (renewed[1], permanent, own) == (1, [0, 0], [expiry_ms, 0])
 
 
-def test_expired_values_are_not_renewed(tmp_path, monkeypatch) -> None:
+def test_an_import_does_not_renew_expired_values(tmp_path, monkeypatch) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "lww")
     cluster.do("KV.BUCKET b ttl=2; wait 1000; INCR b:k; HSET b:h f 1")
     body = cluster.export()
@@ -216,7 +218,7 @@ def test_an_import_keeps_the_order_of_siblings(
         assert exported(cluster) == {b"k": VALUES if conflicts == "siblings" else VALUES[-1:]}
 
 
-def test_a_node_with_a_slow_clock_that_lacks_the_older_siblings_adds_a_newer_one(tmp_path: Path) -> None:
+def test_an_import_adds_a_newer_sibling_on_a_node_with_a_slow_clock_and_no_older_siblings(tmp_path: Path) -> None:
     cluster = SmallCluster()
     cluster.ports[2].skew_ms = -400
     cluster.cut(1, 2)
@@ -271,7 +273,9 @@ def import_rows(folder: Path, calls: Calls) -> Progress:
 
 
 @always_writable
-def test_writes_by_clients_after_the_interruption_survive(tmp_path: Path, conflicts: str) -> None:
+def test_client_writes_made_after_an_import_was_interrupted_survive_its_resumption(
+    tmp_path: Path, conflicts: str
+) -> None:
     cluster = SmallCluster()
     configure(cluster, conflicts=conflicts)
     cluster.world.run(20)
@@ -363,7 +367,7 @@ def test_a_resumed_import_keeps_later_writes_of_collections(
 @pytest.mark.parametrize(
     ("later", "wanted", "rejected"), [("HINCRBY b:large c 5", b"6", 0), ("HDEL b:large c", None, 2)]
 )
-def test_a_resumed_import_keeps_later_writes_of_a_part(
+def test_a_resumed_import_keeps_later_writes_to_a_partly_imported_collection(
     tmp_path, monkeypatch, conflicts, later, wanted, rejected
 ) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")

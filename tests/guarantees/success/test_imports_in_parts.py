@@ -30,7 +30,7 @@ def begin(
 @pytest.mark.slow
 @every_kind
 @pytest.mark.parametrize("ending", ["DEL @", "PEXPIRE @ 1", "RENAME @ b:{k}"])
-def test_a_part_does_not_outlive_its_key(conflicts: str, ending: str) -> None:
+def test_an_imported_part_does_not_outlive_its_key(conflicts: str, ending: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     for delay_ms in range(12):
         key = f"b:{{k}}{delay_ms}"
@@ -41,7 +41,7 @@ def test_a_part_does_not_outlive_its_key(conflicts: str, ending: str) -> None:
 
 @pytest.mark.slow
 @every_kind
-def test_a_delete_at_another_coordinator_leaves_no_acknowledged_part_behind(conflicts: str) -> None:
+def test_a_delete_at_another_coordinator_removes_all_acknowledged_import_parts(conflicts: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     for delay_ms, members in product(range(14), (20, 300)):
         key = f"b:{{k}}{delay_ms}-{members}"
@@ -52,7 +52,7 @@ def test_a_delete_at_another_coordinator_leaves_no_acknowledged_part_behind(conf
 
 @pytest.mark.extended
 @always_writable
-def test_a_part_that_races_with_a_delete_reports_the_delete(conflicts: str) -> None:
+def test_an_imported_part_that_races_with_a_delete_reports_the_delete(conflicts: str) -> None:
     cluster, left = TaggedCluster(f"conflicts={conflicts}"), set[int]()
     for delay_ms in range(14):
         key = f"b:{{k}}{delay_ms}"
@@ -66,7 +66,7 @@ def test_a_part_that_races_with_a_delete_reports_the_delete(conflicts: str) -> N
 
 @always_writable
 @pytest.mark.parametrize("other_side", ["DEL b:k", *RECREATIONS[::2]])
-def test_no_part_follows_a_delete_on_the_other_side_of_a_partition(conflicts: str, other_side: str) -> None:
+def test_no_part_is_imported_after_a_delete_on_the_other_side_of_a_partition(conflicts: str, other_side: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     part = begin(cluster, "b:k")[1]
     cluster.on_both_sides(other_side.replace("@", "b:k"), "SADD b:k concurrent")
@@ -77,7 +77,7 @@ def test_no_part_follows_a_delete_on_the_other_side_of_a_partition(conflicts: st
 
 @pytest.mark.extended
 @every_kind
-def test_a_part_does_not_undo_an_expire(conflicts: str) -> None:
+def test_an_imported_part_does_not_undo_an_expire(conflicts: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     for delay_ms in range(8):
         key = f"b:{{k}}{delay_ms}"
@@ -88,7 +88,7 @@ def test_a_part_does_not_undo_an_expire(conflicts: str) -> None:
 
 @every_kind
 @pytest.mark.parametrize("members", [1, 300])
-def test_a_part_is_not_added_to_a_new_collection(conflicts: str, members: int) -> None:
+def test_an_imported_part_is_not_added_to_a_recreated_collection(conflicts: str, members: int) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     for recreation in RECREATIONS:
         part = begin(cluster, "b:k", members)[1]
@@ -107,7 +107,9 @@ def test_a_first_part_is_not_batched_with_a_new_collection() -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize(("conflicts", "kind"), EVERY_TYPE)
 @pytest.mark.parametrize("retry", ["", "RETRY"])
-def test_a_part_continues_its_collection_whatever_the_key_held_before(conflicts: str, kind: str, retry: str) -> None:
+def test_an_imported_part_extends_its_collection_whatever_the_key_held_before(
+    conflicts: str, kind: str, retry: str
+) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}", "ttl=100")
     for before in ("PING", "DEL b:k", "SET b:k text", "PEXPIRE b:k 5; wait 10; PING"):
         cluster.call(cluster.second, before)
@@ -123,7 +125,7 @@ def test_clients_may_remove_the_members_of_the_first_part(conflicts: str) -> Non
     assert cluster.call(cluster.second, f"SPOP b:k 199; {part}") == b"OK" and cluster.call(1, "SCARD b:k") == 201
 
 
-def test_a_part_needs_the_context_of_its_own_key() -> None:
+def test_an_imported_part_needs_the_context_of_its_own_key() -> None:
     cluster = TaggedCluster()
     absent = cluster.context()
     part, other = begin(cluster, "b:k")[0], begin(cluster, "b:other")[1].split()[-1]
@@ -133,7 +135,9 @@ def test_a_part_needs_the_context_of_its_own_key() -> None:
 
 @pytest.mark.parametrize(("conflicts", "kind"), [one for one in EVERY_TYPE if one[0] == "none"])
 @pytest.mark.parametrize("members", [20, 300])
-def test_a_part_in_a_transaction_is_checked_only_at_the_leader(conflicts: str, kind: str, members: int) -> None:
+def test_an_imported_part_in_a_transaction_is_checked_only_at_the_leader(
+    conflicts: str, kind: str, members: int
+) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     part = begin(cluster, "b:k", members, kind=kind)[1]
     is_small_enough_for_the_leader = members == 20

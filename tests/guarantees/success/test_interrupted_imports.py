@@ -72,7 +72,9 @@ def test_siblings_keep_the_lifetime_that_a_command_gave_them_all(tmp_path, monke
 @pytest.mark.parametrize(
     ("older", "newer", "target_ttl"), [("", "TTL 150", 300), ("", "TTL 150", 20), ("TTL 50", "", 20), ("", "", 20)]
 )
-def test_an_expiry_uncovers_no_older_sibling(tmp_path, monkeypatch, older: str, newer: str, target_ttl: int) -> None:
+def test_the_expiry_of_an_imported_sibling_does_not_revive_an_older_one(
+    tmp_path, monkeypatch, older: str, newer: str, target_ttl: int
+) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings", target_ttl)
     cluster.write_siblings(f"1 {older}", f"2 {newer}")
     assert not cluster.run(cluster.export())
@@ -81,16 +83,14 @@ def test_an_expiry_uncovers_no_older_sibling(tmp_path, monkeypatch, older: str, 
 
 
 @pytest.mark.parametrize("target_ttl", [20, 300])
-def test_a_sibling_that_expired_with_a_newer_one_still_does_after_the_import(
-    tmp_path, monkeypatch, target_ttl: int
-) -> None:
+def test_siblings_that_shared_an_expiry_still_share_it_after_the_import(tmp_path, monkeypatch, target_ttl: int) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings", target_ttl)
     expiry_ms = cluster.now_ms() + 50_000
     assert not cluster.run(siblings((expiry_ms, True), (expiry_ms, False)))
     assert cluster.expiries() == [expiry_ms] * 2
 
 
-def test_a_larger_batch_does_not_revive_rows_that_no_run_has_sent(tmp_path, monkeypatch) -> None:
+def test_resuming_with_a_larger_batch_does_not_revive_expired_rows_that_were_never_sent(tmp_path, monkeypatch) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
     value = Value(b"v", "", cluster.now_ms() + 1_000, 0, True)
     body = b"".join(write_line(key, [value]) for key in (b"a", b"b", b"k"))
@@ -170,7 +170,7 @@ def test_a_resumed_import_keeps_a_changed_lifetime(
     assert (cluster.do("SCARD c:k"), cluster.do("PEXPIRETIME c:k")) == (100 * MEMBERS, expiry_ms)
 
 
-def test_a_smaller_batch_may_end_with_a_first_part(tmp_path, monkeypatch) -> None:
+def test_an_import_can_resume_with_a_smaller_batch_that_ends_at_a_first_part(tmp_path, monkeypatch) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
     body = write_line(b"a", [Value(b"v", "", 0)]) + in_parts(0, MEMBERS)
     cluster.interrupt(body, 4, 0, batch=4)
@@ -201,7 +201,7 @@ def test_the_parts_of_a_rejected_row_are_not_added_to_an_earlier_row(tmp_path, m
     assert cluster.do("SMEMBERS c:k") == [b"earlier"]
 
 
-def test_a_file_may_begin_with_a_later_part(tmp_path, monkeypatch) -> None:
+def test_an_import_file_may_begin_in_the_middle_of_a_collection(tmp_path, monkeypatch) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
     cluster.do("SADD c:k 0")
     assert not cluster.run(parts(cluster.now_ms() + 50_000).split(b"\n", 1)[1])

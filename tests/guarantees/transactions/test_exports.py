@@ -112,7 +112,7 @@ class Bank:
 
 @pytest.mark.parametrize("size, slow", [(3, 0), (3, 3), (5, 2)])
 @pytest.mark.extended
-def test_the_total_is_exact_under_load_and_no_client_fails(size: int, slow: int) -> None:
+def test_an_export_under_transfer_load_has_the_exact_total_and_no_client_fails(size: int, slow: int) -> None:
     cluster = TransactionCluster(size)
     cluster.delay_ms[slow] = 6
     bank, seen = Bank(cluster, [1, 2, 3], size + slow), []
@@ -124,7 +124,7 @@ def test_the_total_is_exact_under_load_and_no_client_fails(size: int, slow: int)
 
 
 @pytest.mark.slow
-def test_the_total_is_exact_if_one_member_pins_late() -> None:
+def test_an_export_has_the_exact_total_if_one_member_takes_its_snapshot_late() -> None:
     cluster = TransactionCluster(5)
     transmit, bank = cluster.transmit, Bank(cluster, [1, 2, 3], 1)
 
@@ -138,7 +138,7 @@ def test_the_total_is_exact_if_one_member_pins_late() -> None:
     assert {sum(map(int, values(cluster, 1).values())) for _ in range(3)} == {2_500} and not bank.errors
 
 
-def test_the_total_is_exact_while_a_member_joins() -> None:
+def test_an_export_has_the_exact_total_while_a_member_joins() -> None:
     cluster = TransactionCluster()
     for key in ACCOUNTS:
         cluster.client(1).call("SET", key, 100)
@@ -154,7 +154,7 @@ def test_the_total_is_exact_while_a_member_joins() -> None:
 
 
 @pytest.mark.parametrize("action, moved", [(COMMIT, 0), (APPLY, 3)])
-def test_the_primary_decides_the_intents_of_a_dead_coordinator(action: int, moved: int) -> None:
+def test_the_primary_key_decides_the_intents_of_a_dead_coordinator(action: int, moved: int) -> None:
     """The primary is in another bucket than the intent."""
     cluster = pair()
     cluster.interrupt(1, action)
@@ -187,7 +187,7 @@ def test_a_commit_that_outlasts_the_pause_cannot_complete_between_the_snapshots(
     assert not any(node.backup_pause.holds for node in cluster.nodes.values())
 
 
-def test_a_commit_of_one_replica_stays_whole_if_that_replica_is_lost_meanwhile() -> None:
+def test_a_transaction_committed_on_one_replica_is_exported_whole_if_that_replica_is_lost() -> None:
     cluster = pair()
     kept = cluster.stop_before(1, COMMIT)
     cluster.client(1).send_multi([("DECRBY", "b:x", 3), ("INCRBY", "b:y", 3)])
@@ -229,7 +229,7 @@ def test_a_snapshot_needs_a_majority_and_its_own_bucket() -> None:
         assert "too few replicas" in str(cluster.client(1).call("KV.SNAPSHOT", "b", *words))
 
 
-def test_an_emptied_replica_does_not_count() -> None:
+def test_an_emptied_replica_does_not_count_towards_a_snapshot_quorum() -> None:
     cluster = pair()
     cluster.wipe(2)
     cluster.kill(3)
@@ -238,7 +238,7 @@ def test_an_emptied_replica_does_not_count() -> None:
     assert "too few replicas" in str(cluster.client(1).call("KV.SNAPSHOT", "b", "OPEN"))
 
 
-def test_a_pause_ends_if_the_node_that_began_it_dies() -> None:
+def test_a_transaction_pause_ends_if_the_node_that_began_it_dies() -> None:
     cluster = pair()
     cluster.client(1).send(["KV.SNAPSHOT", "b", "OPEN"])
     cluster.run_until(lambda: cluster.nodes[2].backup_pause.holds)
@@ -429,7 +429,7 @@ def balances(lines: str) -> list[int]:
     return [int(json.loads(line)["value"]) for line in lines.splitlines()]
 
 
-def test_the_total_is_exact_on_stdout_and_in_a_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_an_export_has_the_exact_total_on_stdout_and_in_a_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     result = export(monkeypatch, {"conflicts": "none"})
     assert (sum(balances(result.stdout)), result.stderr) == (200, "exported 2 keys\n")
     to_file = export(monkeypatch, {"conflicts": "none"}, str(tmp_path / "b.jsonl"), "--json")

@@ -52,7 +52,7 @@ def flush_during_transactions(cluster, flusher, command, kind="MULTI", counters=
 @pytest.mark.parametrize("command", ["FLUSHALL", "FLUSHDB", "KV.DROP app"])
 @pytest.mark.parametrize("kind", TRANSACTIONS)
 @pytest.mark.parametrize("road", ["at the leader", "one round", "intents", "five nodes", "a node is down"])
-def test_a_flush_tears_no_transaction(command, kind, road):
+def test_a_flush_never_leaves_a_transaction_half_applied(command, kind, road):
     cluster = TransactionCluster(5 if road == "five nodes" else 3)
     if road == "one round":
         cluster.run_here(1)
@@ -69,7 +69,7 @@ def test_a_flush_tears_no_transaction(command, kind, road):
 @pytest.mark.parametrize(
     ("rights", "listed_max"), [(("app", "app-a", "app-m", "app-z"), 100), (("app*",), 100), (("app*",), 3)]
 )
-def test_a_flush_by_a_user_with_some_buckets_tears_no_transaction(rights, listed_max, monkeypatch):
+def test_a_flush_by_a_user_with_limited_rights_leaves_no_transaction_half_applied(rights, listed_max, monkeypatch):
     monkeypatch.setattr(listing, "LIST_PAGE_KEYS_MAX", 5)
     monkeypatch.setattr(flush, "LISTED_KEYS_MAX", listed_max)
     cluster = TransactionCluster()
@@ -84,7 +84,7 @@ def test_a_flush_by_a_user_with_some_buckets_tears_no_transaction(rights, listed
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("step", [COMMIT, APPLY])
 @pytest.mark.parametrize("keys", [["b:x", "redis-db-1:y"], ["redis-db-1:y", "z:x"]], ids=["primary", "intent"])
-def test_a_flush_of_one_database_leaves_the_other_with_the_outcome_of_an_interrupted_transaction(step, keys):
+def test_flushing_one_database_keeps_an_interrupted_transactions_outcome_in_the_other(step, keys):
     cluster = TransactionCluster()
     cluster.interrupt(1, step, [["SET", key, "new"] for key in keys])
     client = cluster.client(2)

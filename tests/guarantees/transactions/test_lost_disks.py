@@ -137,7 +137,9 @@ def test_an_emptied_region_refuses_only_the_bucket_with_transactions(
 @pytest.mark.extended
 @pytest.mark.parametrize("order, pause_ms", [((1, 3), 0), ((1, 3), 6_000), ((3, 1), 6_000)])
 @pytest.mark.parametrize("target", ["b", "c"])
-def test_two_of_five_refuse_the_keys_that_they_share(order: Sequence[int], pause_ms: float, target: str) -> None:
+def test_two_emptied_replicas_of_five_refuse_only_the_keys_that_they_share(
+    order: Sequence[int], pause_ms: float, target: str
+) -> None:
     cluster, credited = torn_among_five(target)
     start_empty(cluster, order, pause_ms)
     until_filled(cluster, credited)
@@ -146,7 +148,7 @@ def test_two_of_five_refuse_the_keys_that_they_share(order: Sequence[int], pause
     assert read(cluster, key_on(cluster, "b", set(), without=[1])) == -30
 
 
-def test_a_cluster_file_that_was_never_marked_as_used_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unused_cluster_file_does_not_hide_the_loss_of_disks(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, credited = torn_among_five()
     monkeypatch.setattr(small_cluster, "Node", lambda ports, **more: Node(ports, **{**more, "new_cluster": True}))
     start_empty(cluster, (1, 3))
@@ -156,7 +158,7 @@ def test_a_cluster_file_that_was_never_marked_as_used_changes_nothing(monkeypatc
 
 @pytest.mark.slow
 @pytest.mark.parametrize("restarted, away", [((1,), ()), (EU, ()), (EU, (2, 4, 6)), ((1, 3), (5,))])
-def test_the_keys_stay_refused_after_a_restart(restarted: Sequence[int], away: Sequence[int]) -> None:
+def test_keys_blocked_by_lost_disks_stay_blocked_after_a_restart(restarted: Sequence[int], away: Sequence[int]) -> None:
     cluster = emptied_region()
     lose(cluster, away)
     restart(cluster, restarted)
@@ -167,7 +169,7 @@ def test_the_keys_stay_refused_after_a_restart(restarted: Sequence[int], away: S
 
 
 @pytest.mark.slow
-def test_the_operator_deletes_the_bucket_and_restores_it_immediately() -> None:
+def test_a_blocked_bucket_can_be_deleted_and_restored_immediately() -> None:
     cluster = TransferCluster()
     backup = [(b"b", key, cluster.bodies(key)[0] or b"") for key in (b"x", b"y")]
     emptied_region(cluster=cluster)
@@ -203,7 +205,7 @@ def held() -> tuple[TransferCluster, str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bucket", [b"b", ALL_BUCKETS])
-def test_the_operator_replaces_the_bucket_and_cannot_roll_that_back(bucket: bytes) -> None:
+def test_replacing_a_blocked_bucket_cannot_be_rolled_back(bucket: bytes) -> None:
     cluster, credited = held()
     replace_keys(cluster, bucket)
     restart(cluster, (1, 3))
@@ -219,7 +221,7 @@ def test_the_operator_replaces_the_bucket_and_cannot_roll_that_back(bucket: byte
 
 
 @pytest.mark.slow
-def test_a_rollback_that_missed_the_loss_returns_to_refused_keys() -> None:
+def test_rolling_back_to_data_from_before_a_disk_loss_blocks_its_keys_again() -> None:
     cluster, credited = held()
     replace_keys(cluster)
     cluster.world.run(SETTLED_MS)
@@ -234,7 +236,7 @@ def test_a_rollback_that_missed_the_loss_returns_to_refused_keys() -> None:
 
 
 @pytest.mark.slow
-def test_the_operator_accepts_a_rollback() -> None:
+def test_the_operator_can_accept_a_rollback_after_disks_were_lost() -> None:
     cluster, _ = held()
     replace_keys(cluster)
     accept(cluster, (1, 3))
@@ -277,7 +279,7 @@ def test_a_blocked_bucket_keeps_its_replicas_and_its_kind() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("joins", [False, True])
-def test_a_plan_from_before_the_loss_waits_for_the_operator(joins: bool) -> None:
+def test_a_plan_that_started_before_disks_were_lost_waits_for_the_operator(joins: bool) -> None:
     cluster, credited = torn_among_five()
     lose(cluster, (1, 3))
     if joins:
@@ -295,7 +297,7 @@ def test_a_plan_from_before_the_loss_waits_for_the_operator(joins: bool) -> None
 
 
 @pytest.mark.slow
-def test_one_lost_disk_stops_no_plan() -> None:
+def test_one_lost_disk_does_not_block_a_plan() -> None:
     cluster = five()
     start_empty(cluster, [1])
     cluster.run_until(lambda: cluster.nodes[1].serves, "n1 serves")
@@ -324,7 +326,7 @@ def test_keys_from_a_backup_without_transaction_markers_count_as_having_had_tran
 
 @pytest.mark.slow
 @pytest.mark.parametrize("transaction", [True, False])
-def test_a_silent_member_of_another_region_may_have_the_only_transaction_marker(transaction: bool) -> None:
+def test_a_silent_member_of_another_region_is_assumed_to_have_a_transaction_marker(transaction: bool) -> None:
     cluster = TransferCluster(7, ("eu",) * 6 + ("us",))
     for name, region in ((b"b", "eu"), (b"locks", "eu"), (b"c", "us")):
         set_bucket(cluster, name, regions=region)
@@ -346,7 +348,7 @@ def test_a_silent_member_of_another_region_may_have_the_only_transaction_marker(
 
 
 @pytest.mark.slow
-def test_the_operator_accepts_the_keys_as_they_are() -> None:
+def test_the_operator_can_unblock_keys_by_accepting_partial_transactions() -> None:
     cluster = emptied_region()
     accept(cluster, EU)
     restart(cluster, EU)
@@ -407,7 +409,7 @@ def test_a_power_failure_does_not_count_as_a_lost_disk() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("silent", [False, True])
-def test_a_member_of_another_region_need_not_answer(silent: bool) -> None:
+def test_recovery_from_lost_disks_does_not_wait_for_a_member_of_another_region(silent: bool) -> None:
     cluster = TransferCluster(anti_entropy=True)
     cluster.transfer()
     start_empty(cluster, [1])
@@ -448,7 +450,7 @@ def test_founders_and_new_nodes_are_not_marked_as_emptied() -> None:
 
 
 @pytest.mark.slow
-def test_all_replicas_are_emptied_while_former_ones_still_have_some_keys() -> None:
+def test_a_bucket_is_blocked_if_all_replicas_are_emptied_and_former_ones_keep_some_keys() -> None:
     """Former replicas drop their copies one by one after a move, and hand the rest to the emptied ones."""
 
     class KeyByKey(TransferCluster):

@@ -23,7 +23,7 @@ from tests.unit.transaction_cluster import Client
 
 
 @pytest.mark.parametrize("arrives, left", [("b:x", [70, 100]), ("b:y", [100, 130])])
-def test_force_refuses_half_a_transfer_until_the_operator_accepts_it(arrives: str, left: list[int]) -> None:
+def test_force_refuses_to_keep_half_a_transaction_until_the_operator_accepts_it(arrives: str, left: list[int]) -> None:
     cluster = TransferCluster()
     cluster.tear(arrives=arrives)
     assert not any(pending_in(body or b"") for key in (b"x", b"y") for body in cluster.bodies(key))
@@ -37,7 +37,7 @@ def test_force_refuses_half_a_transfer_until_the_operator_accepts_it(arrives: st
 
 
 @pytest.mark.slow
-def test_the_region_comes_back_after_a_refusal() -> None:
+def test_a_region_can_return_after_force_was_refused() -> None:
     cluster = TransferCluster()
     cluster.tear()
     assert named(cluster.force()) == ["b"]
@@ -46,7 +46,7 @@ def test_the_region_comes_back_after_a_refusal() -> None:
 
 
 @pytest.mark.slow
-def test_force_deletes_the_bucket_and_a_backup_fills_it_again() -> None:
+def test_force_can_delete_the_affected_bucket_and_a_backup_restores_it() -> None:
     cluster = TransferCluster()
     backup = [(b"b", key, cluster.bodies(key)[0] or b"") for key in (b"x", b"y")]
     cluster.tear()
@@ -79,7 +79,7 @@ def test_a_single_write_that_depends_on_other_keys_does_not_block_force() -> Non
 
 
 @pytest.mark.slow
-def test_a_bucket_that_loses_nothing_is_named_if_it_has_the_other_half() -> None:
+def test_force_names_an_intact_bucket_that_holds_the_other_half_of_a_transaction() -> None:
     cluster = TransferCluster()
     set_bucket(cluster, b"c", regions="us")
     set_bucket(cluster, b"b", regions="eu")
@@ -90,7 +90,7 @@ def test_a_bucket_that_loses_nothing_is_named_if_it_has_the_other_half() -> None
 
 
 @pytest.mark.slow
-def test_a_bucket_that_loses_all_replicas_is_named_if_former_ones_may_have_some_keys() -> None:
+def test_force_names_a_bucket_that_loses_all_replicas_if_former_ones_may_have_some_keys() -> None:
     """They drop their copies one by one after a move, so the credit could remain without the debit."""
     cluster = TransferCluster()
     set_bucket(cluster, b"b", regions="us")
@@ -116,7 +116,7 @@ def test_transactions_within_a_bucket_that_loses_nothing_do_not_block_force() ->
 
 
 @pytest.mark.extended
-def test_every_affected_bucket_must_be_deleted() -> None:
+def test_force_requires_every_affected_bucket_to_be_deleted() -> None:
     cluster = TransferCluster()
     cluster.transfer("c:y")
     lose(cluster, EU)
@@ -126,7 +126,7 @@ def test_every_affected_bucket_must_be_deleted() -> None:
 
 
 @pytest.mark.extended
-def test_a_lost_majority_in_one_region_is_refused_and_a_minority_is_not() -> None:
+def test_force_is_refused_if_a_region_loses_a_majority_but_not_a_minority() -> None:
     cluster = TransferCluster(3, ("",))
     cluster.tear((1, 3))
     assert named(cluster.force((1, 3))) == ["b"]
@@ -207,7 +207,7 @@ def test_restored_records_keep_their_transaction_marker() -> None:
 
 
 @pytest.mark.extended
-def test_a_silent_member_may_have_the_only_transaction_marker() -> None:
+def test_a_silent_member_is_assumed_to_have_a_transaction_marker() -> None:
     cluster = TransferCluster()
     lose(cluster, (*EU, 4))
     refusal = cluster.force()
@@ -229,7 +229,7 @@ def test_all_buckets_are_named_once_the_limit_of_markers_is_exceeded(monkeypatch
 
 
 @pytest.mark.slow
-def test_the_redis_commands_accept_a_remedy() -> None:
+def test_the_redis_forms_of_force_and_leave_accept_a_remedy() -> None:
     cluster = TransferCluster()
     cluster.tear()
     force = ("KV.FORCE", '["n1", "n3", "n5"]')
@@ -330,7 +330,7 @@ def test_the_operator_can_have_withheld_buckets_handed_over_later() -> None:
 
 
 @pytest.mark.slow
-def test_a_returning_member_shows_nothing_during_the_plan_that_removes_it() -> None:
+def test_a_returning_member_serves_no_data_during_the_plan_that_removes_it() -> None:
     cluster = after_force()
     cluster.muted.add(6)
     cluster.come_back(*EU)

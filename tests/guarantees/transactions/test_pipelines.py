@@ -83,7 +83,7 @@ def test_a_read_sees_what_an_earlier_script_wrote_to_an_undeclared_key():
     ],
     ids=lambda words: words[0],
 )
-def test_a_command_that_the_leader_does_not_run_keeps_its_place(between):
+def test_a_command_that_the_leader_does_not_run_keeps_its_pipeline_position(between):
     cluster = redis_cluster()
     cluster.client(1).call("KV.BUCKET", "always", "conflicts=lww")
     client = cluster.client(2)
@@ -97,7 +97,7 @@ def a_declined_script_holds_back_later_commands():
     assert redis_cluster().client(2).pipeline(declined, ("INCR", "b:x"), declined, ("GET", "b:x")) == [1, 2, 3, b"3"]
 
 
-def test_a_declined_script_holds_back_later_commands():
+def test_a_script_that_the_leader_declines_holds_back_later_commands():
     a_declined_script_holds_back_later_commands()
 
 
@@ -168,7 +168,7 @@ def test_a_pipeline_keeps_its_order_while_the_leader_changes(fault, after_ms):
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_each_scenario_notices_its_bug():
+def test_each_pipeline_scenario_catches_its_planted_bug():
     with caught("a-sequence-passes-a-declined-command"):
         a_declined_script_holds_back_later_commands()
     with caught("a-repeated-batch-runs-again"):
@@ -189,7 +189,7 @@ def test_a_pipeline_keeps_its_order_while_a_join_splits_its_group():
     assert len({cluster.nodes[1].transactions().group_for([(b"b", key[2:].encode())]) for key in keys}) > 1
 
 
-def test_no_command_passes_one_whose_outcome_is_unknown():
+def test_no_pipelined_command_overtakes_one_whose_outcome_is_unknown():
     cluster = redis_cluster()
     client, outage = cluster.client(1), Outage(cluster, done=False)
     client.send(("INCR", "b:x"), ("PUBLISH", "news", 1), ("INCR", "c:y"), ("MULTI",), *counting(1), ("EXEC",))
@@ -258,7 +258,7 @@ def test_events_and_messages_return_from_the_leader_once_and_in_order():
     assert not cluster.counter("transactions_declined")
 
 
-def test_the_inquiry_about_a_batch_announces_only_the_writes_of_that_batch():
+def test_recovering_a_batchs_outcome_publishes_events_only_for_that_batch():
     cluster = redis_cluster()
     cluster.client(2).call("CONFIG", "SET", "notify-keyspace-events", "EA")
     listener, client = cluster.client(3), cluster.client(1)

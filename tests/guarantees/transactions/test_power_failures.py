@@ -173,7 +173,7 @@ def test_a_late_commit_fails_although_the_write_that_aborted_it_was_not_synced()
 
 
 @pytest.mark.slow
-def test_a_transaction_that_writes_one_key_keeps_its_hold_on_a_key_that_it_reads() -> None:
+def test_a_transactions_lock_on_a_key_that_it_only_reads_survives_a_power_failure() -> None:
     story = Story()
     story.transfer = [("GET", story.other), ("INCR", story.primary)]
     send_commit = story.transfer_until(COMMIT)

@@ -125,7 +125,7 @@ def test_the_context_of_a_retry_leaves_an_unseen_second_round() -> None:
     assert cluster.values(3, b"k", r=3) == [b"slow"]
 
 
-def test_the_move_of_a_counter_removes_second_rounds_only_of_the_strings_that_it_has_read() -> None:
+def test_moving_a_counter_removes_second_rounds_only_of_the_strings_that_it_read() -> None:
     read = client_context(Record({1: 1, 2: 1, 3: 1}, [Sibling(1, 1, 10, b"5")]), 0)
     versions = seen.decode(seen.of_string(replace(read, marks=(ObservedReset(COUNTER, 3, 1, 1, 11, 1, False),)), []))
     assert [seen.includes(versions, Sibling(actor, 2, 20, b"5")) for actor in (1, 2)] == [True, False]
@@ -143,7 +143,7 @@ def test_context_tokens_of_a_register_keep_their_format() -> None:
     assert result_of(record, storage_key(0, b"b", b"k"), 0, True).context.shown is None
 
 
-def test_the_context_of_a_write_of_elements_names_only_the_siblings_that_it_has_seen() -> None:
+def test_the_context_of_an_element_write_lists_only_the_siblings_that_it_saw() -> None:
     record = Record({1: 1, 2: 1}, [Sibling(1, 1, 10, b"5")])
     second_round = Record({1: 1, 2: 2}, [Sibling(2, 2, 20, b"slow")])
     assert without_unseen_rounds(second_round, written_context(record, 0)).clock == {1: 1}

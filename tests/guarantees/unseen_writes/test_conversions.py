@@ -190,7 +190,9 @@ def test_a_fallback_accepts_a_context_from_well_after_the_change(conflicts: str)
 
 @always_writable
 @pytest.mark.parametrize(("add", "read"), [("INCRBY @ {}", "GET @"), ("ZINCRBY @ {} m", "ZSCORE @ m")])
-def test_a_reset_is_exact_after_a_register_has_continued_two_runs(conflicts: str, add: str, read: str) -> None:
+def test_a_counter_reset_is_exact_after_the_bucket_was_converted_to_conflicts_none(
+    conflicts: str, add: str, read: str
+) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     context = context_after(cluster, add.format(1))
     call(cluster, f"{add.format(20)}; KV.DEL @ CTX {context}; {add.format(300)}")
@@ -206,7 +208,7 @@ def test_a_reset_is_exact_after_a_register_has_continued_two_runs(conflicts: str
 @always_writable
 @pytest.mark.parametrize("members", [0, 200])
 @pytest.mark.parametrize("repeats_reset", [False, True])
-def test_a_register_keeps_the_rest_of_a_run_from_earlier_contexts(
+def test_a_converted_counter_keeps_the_increments_that_earlier_contexts_did_not_see(
     conflicts: str, members: int, repeats_reset: bool
 ) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
@@ -226,7 +228,7 @@ def test_a_register_keeps_the_rest_of_a_run_from_earlier_contexts(
 
 @pytest.mark.extended
 @always_writable
-def test_increments_after_the_change_stay(conflicts: str) -> None:
+def test_increments_made_after_a_conversion_survive(conflicts: str) -> None:
     cluster = TaggedCluster("conflicts=none")
     context = context_after(cluster, "INCRBY @ 5")
     convert(cluster, conflicts)
@@ -235,14 +237,14 @@ def test_increments_after_the_change_stay(conflicts: str) -> None:
 
 
 @always_writable
-def test_a_copied_sketch_is_not_mistaken_for_that_of_a_register(conflicts: str) -> None:
+def test_a_copied_hyperloglog_sketch_is_not_mistaken_for_the_sketch_of_a_register(conflicts: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     context = context_after(cluster, "PFADD @ a b")
     assert not isinstance(call(cluster, f"PFADD @x c; RENAME @x @; KV.DEL @ CTX {context}"), Exception)
     assert shown(cluster, "PFCOUNT @") == 1
 
 
-def test_a_condition_that_was_forwarded_across_the_change_can_be_tried_again() -> None:
+def test_a_conditional_write_forwarded_during_a_conversion_can_be_retried() -> None:
     cluster, answers = TaggedCluster(), []
     request = PutRequest(b"b", b"{k}0", delete=True, context=EMPTY_CONTEXT, condition=IF_UNCHANGED)
     for remaining_ms in (500, 0):

@@ -73,7 +73,7 @@ def test_only_one_of_two_concurrent_copies_succeeds(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 300])
-def test_a_copy_keeps_an_increment(count: int) -> None:
+def test_a_copy_command_keeps_a_concurrent_increment(count: int) -> None:
     assert outcomes(TaggedCluster(), fields(count), "HINCRBY @ n 5", "HGET @ n") == {(1, 15, b"15"), (0, 5, b"5")}
 
 
@@ -84,7 +84,7 @@ def test_a_copy_keeps_an_increment(count: int) -> None:
     ["SET @a x", "SET @a x EX 9; SET @ old; DEL @", fields(1), fields(300)],
     ids=["string", "after a delete", "hash", "long"],
 )
-def test_a_copy_loses_to_a_put_at_another_replica(conflicts: str, creation: str) -> None:
+def test_a_copy_command_loses_to_a_concurrent_put_at_another_replica(conflicts: str, creation: str) -> None:
     found = outcomes(SlowLink(f"conflicts={conflicts}"), creation, "SET @ mine", "GET @")
     assert found == {(1, b"OK", b"mine"), (0, b"OK", b"mine")}
 
@@ -126,7 +126,7 @@ def test_a_large_copy_from_a_fast_clock_loses_to_a_put(conflicts: str) -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize(("count", "delays_ms"), [(1_100, range(4)), (2, range(14, 24))])
-def test_a_large_copy_takes_turns_with_a_copy_at_another_coordinator(count: int, delays_ms: range) -> None:
+def test_concurrent_large_copies_at_two_coordinators_run_one_after_the_other(count: int, delays_ms: range) -> None:
     cluster, found = TaggedCluster(), set()
     cluster.call(
         cluster.first, on_numbered_key(0, fields(1_100) + "; " + fields(count).replace("@a", "@b").replace(" f", " g"))
@@ -145,7 +145,7 @@ def test_a_large_copy_takes_turns_with_a_copy_at_another_coordinator(count: int,
 
 @always_writable
 @pytest.mark.parametrize("creation", ["SET @a x", fields(1), fields(1_100)], ids=["string", "hash", "large"])
-def test_a_copy_outlives_a_delete_at_a_node_with_a_fast_clock(conflicts: str, creation: str) -> None:
+def test_a_copied_key_survives_an_earlier_delete_at_a_node_with_a_fast_clock(conflicts: str, creation: str) -> None:
     cluster = SlowLink(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, creation))
     for number, (node, delete) in enumerate(product(cluster.nodes, ("DEL", "KV.DEL")), 1):
@@ -158,7 +158,7 @@ def test_a_copy_outlives_a_delete_at_a_node_with_a_fast_clock(conflicts: str, cr
 
 
 @pytest.mark.extended
-def test_a_copy_outlives_a_delete_that_has_not_arrived_from_another_region() -> None:
+def test_a_copied_key_survives_an_earlier_delete_that_is_still_in_another_region() -> None:
     cluster: Any = NearRegions()
     cluster.call(1, "KV.BUCKET b conflicts=lww; wait 2000")
     cluster.call(1, on_numbered_key(0, "SET @a x; wait 500; SET @ old; DEL @"))
@@ -178,7 +178,9 @@ def test_a_copy_succeeds_without_a_replica_that_does_not_answer() -> None:
     "old", ["SET @ old PX 30", "SADD @ old; PEXPIRE @ 30", "INCR @; PEXPIRE @ 30", "INCR @; DEL @"]
 )
 @pytest.mark.parametrize(("creation", "read"), [("SET @a 7", "GET @"), ("HSET @a f 7", "HGET @ f")])
-def test_a_copy_outlives_a_value_that_has_just_expired(conflicts: str, old: str, creation: str, read: str) -> None:
+def test_a_copied_key_survives_the_recent_expiry_of_the_targets_old_value(
+    conflicts: str, old: str, creation: str, read: str
+) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts} ttl=300")
     for number, (lifetime, ttl_s) in enumerate([("EXISTS @a", 300), ("EXPIRE @a 100", 100), ("PERSIST @a", -1)]):
         cluster.call(cluster.first, on_numbered_key(number, f"{creation}; {lifetime}; {old}; wait 40"))
@@ -186,7 +188,7 @@ def test_a_copy_outlives_a_value_that_has_just_expired(conflicts: str, old: str,
         assert [cluster.call(cluster.second, on_numbered_key(number, line)) for line in lines] == [1, b"7", ttl_s]
 
 
-def test_only_one_of_two_concurrently_created_entries_is_saved() -> None:
+def test_only_one_of_two_console_users_can_create_the_same_entry() -> None:
     cluster, saved = TaggedCluster("conflicts=lww"), dict[str, object]()
     for number, content_type in ((cluster.first, "text/csv"), (cluster.second, "text/plain")):
         ports = cluster.ports[number]
@@ -242,7 +244,7 @@ def saving(cluster: TaggedCluster, number: int, value: bytes) -> Callable[[Sessi
     ("write", "saved", "refused"),
     [("SET @ 2", b"2", b"2"), ("KV.DEL @", None, None), ("APPEND @ 2", b"72", b"12"), ("INCR @", b"8", b"2")],
 )
-def test_a_saved_string_comes_before_a_racing_write_or_is_refused(
+def test_a_console_save_is_ordered_before_a_racing_write_or_is_refused(
     creation: str, write: str, saved: bytes | None, refused: bytes | None, skew_ms: int
 ) -> None:
     cluster, found = SlowLink("conflicts=lww"), set()
@@ -268,7 +270,7 @@ def test_one_of_two_concurrently_saved_strings_is_written_with_its_type_and_ttl(
     assert found == {(True, False, b"a", "text/csv", 100), (False, True, b"b", "text/csv", 100)}
 
 
-def test_a_string_is_not_saved_without_a_majority() -> None:
+def test_the_console_does_not_save_a_string_without_a_majority() -> None:
     cluster = TaggedCluster("conflicts=lww")
     cluster.call(cluster.first, on_numbered_key(0, "SET @ old"))
     edit = saving(cluster, 0, b"new")
@@ -284,7 +286,7 @@ def test_a_string_is_not_saved_without_a_majority() -> None:
     ("write", "saved", "refused"),
     [("HSET @ f 2", b"2", b"2"), ("HDEL @ f", None, None), ("HINCRBY @ f 1", b"8", b"2")],
 )
-def test_a_changed_field_comes_before_a_racing_write_or_is_refused(
+def test_a_console_field_edit_is_ordered_before_a_racing_write_or_is_refused(
     write: str, saved: bytes | None, refused: bytes | None, more: int
 ) -> None:
     cluster, found = TaggedCluster(), set()
@@ -310,7 +312,9 @@ def adding_member(number: int, kind: Any, name: str, exists: bool) -> Callable[[
 @every_kind
 @pytest.mark.parametrize("removal", ["DEL @", "PEXPIRE @ 1"])
 @pytest.mark.parametrize(("kind", "more"), [*[(kind, 0) for kind in ADDITIONS], ("set", 300)])
-def test_an_added_member_does_not_bring_back_a_key(conflicts: str, removal: str, kind: str, more: int) -> None:
+def test_adding_a_member_in_the_console_does_not_revive_a_deleted_key(
+    conflicts: str, removal: str, kind: str, more: int
+) -> None:
     cluster, found = TaggedCluster(f"conflicts={conflicts}"), set()
     for number in range(24):
         cluster.call(

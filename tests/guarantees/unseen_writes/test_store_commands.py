@@ -191,7 +191,7 @@ def test_a_store_command_keeps_its_lock_during_its_write() -> None:
     assert (store.reply(), other, held(cluster, cluster.first, 0)) == (1, 1, "k=10")
 
 
-def test_a_slow_store_command_outlasts_other_writes() -> None:
+def test_a_slow_store_command_finishes_despite_other_writes() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     store = Stalled(cluster, "ZDIFFSTORE @ 2 @ @d")
@@ -358,7 +358,7 @@ def test_a_store_command_that_is_too_large_for_one_edit_restarts(
 
 
 @pytest.mark.extended
-def test_a_restarted_store_command_does_not_lengthen_the_clock() -> None:
+def test_a_restarted_store_command_does_not_grow_the_version_vector() -> None:
     cluster = TaggedCluster()
     store = on_numbered_key(0, "ZUNIONSTORE @ 1 @")  # It changes the type, so it replaces the key.
     for delay_ms in range(1, 9):
@@ -381,7 +381,7 @@ def test_a_restarted_store_command_does_not_lengthen_the_clock() -> None:
         ("SADD @ a b c; SADD day:k b", "SDIFFSTORE @ @ day:k", "SREM @ a", "SMISMEMBER @ a b c", [0, 0, 1]),
     ],
 )
-def test_a_register_is_combined_with_an_always_writable_key(
+def test_a_store_command_can_combine_a_conflicts_none_key_with_an_always_writable_key(
     members: int, creation: str, store: str, write: str, read: str, right: object
 ) -> None:
     cluster = TaggedCluster("conflicts=none")
@@ -398,7 +398,7 @@ def test_a_register_is_combined_with_an_always_writable_key(
         assert cluster.call(cluster.first, on_numbered_key(delay_ms, read)) == right
 
 
-def test_a_weight_applies_to_a_key_that_is_written_without_a_pause() -> None:
+def test_zunionstore_applies_its_weight_to_a_key_that_is_written_continuously() -> None:
     cluster, count = TaggedCluster(), 0
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     writer, storer = [session_at(cluster, node) for node in (cluster.first, cluster.second)]

@@ -9,7 +9,7 @@ from quorate.adapters.transport.candidate_proof import proof_of, proven_key, pub
 PRIVATE = "5a" * 32
 
 
-def test_a_proof_is_valid_only_on_its_own_connection() -> None:
+def test_a_joining_nodes_proof_is_valid_only_on_its_own_connection() -> None:
     proof = proof_of(PRIVATE, b"a member")
     assert proven_key(proof, b"a member") == public_key(PRIVATE) != PRIVATE
     assert proven_key(proof, b"somebody in between") == ""
@@ -17,5 +17,5 @@ def test_a_proof_is_valid_only_on_its_own_connection() -> None:
 
 
 @pytest.mark.parametrize("proof", ["", "5a", "not digits", "5a" * 32, "5a" * 96, "é" * 192, PRIVATE + "0" * 127])
-def test_any_other_proof_is_refused(proof: str) -> None:
+def test_an_invalid_proof_from_a_joining_node_is_refused(proof: str) -> None:
     assert proven_key(proof, b"a member") == ""

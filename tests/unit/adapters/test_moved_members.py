@@ -21,7 +21,7 @@ def test_addresses_of_connected_members_are_skipped() -> None:
     assert meeting.next(1, 1, PLACES) == ""
 
 
-def test_a_member_that_was_seen_somewhere_is_looked_for_there_once() -> None:
+def test_the_last_seen_address_of_a_member_is_tried_once() -> None:
     meeting = MeetingPlaces(PLACES)
     meeting.saw(2, "c:1")
     assert [meeting.next(number, 0, ()) for number in (1, 2, 2)] == ["", "c:1", ""]

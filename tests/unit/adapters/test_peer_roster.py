@@ -29,7 +29,7 @@ def test_members_are_admitted_under_their_own_id_only() -> None:
     assert not made.admits(msgspec.structs.replace(MEMBERS[1], id="ab" * 16))
 
 
-def test_a_guest_needs_a_number_above_all_members_and_must_not_have_been_removed() -> None:
+def test_a_peer_outside_the_ring_needs_a_new_number_and_must_not_have_been_removed() -> None:
     made = roster()
     made.change(MEMBERS, gone(5), [])
     assert made.admits(make_member(6))
@@ -44,7 +44,7 @@ def test_a_node_outside_the_ring_counts_itself_as_known() -> None:
     assert made.own is None and not made.admits(make_member(6)) and made.admits(make_member(8))
 
 
-def test_guests_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_peers_outside_the_ring_are_limited_in_number(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.adapters.transport.roster.MEMBERS_MAX", 2)
     made = roster()
     for number in (4, 5):
@@ -54,7 +54,7 @@ def test_guests_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert made.peer(4) is None and made.admits(make_member(6))
 
 
-def test_a_guest_becomes_a_member_stays_a_guest_or_loses_its_place() -> None:
+def test_a_ring_change_admits_keeps_or_drops_a_peer_that_was_outside_the_ring() -> None:
     made = roster()
     for number in (4, 5, 6):
         made.welcome(make_member(number))
@@ -67,7 +67,7 @@ def test_a_guest_becomes_a_member_stays_a_guest_or_loses_its_place() -> None:
     assert made.change([*MEMBERS, make_member(4), other, make_member(7)], [], []) == [6]
 
 
-def test_a_removed_member_loses_its_place_unless_it_lingers() -> None:
+def test_a_removed_member_is_dropped_from_the_roster_unless_it_is_still_handing_over() -> None:
     made = roster()
     assert made.change(MEMBERS[:1], gone(2, 3), [2]) == [3]
     assert made.peer(2) == MEMBERS[1] and made.admits(MEMBERS[1]) and not made.admits(MEMBERS[2])
@@ -95,7 +95,7 @@ def test_a_departing_member_need_not_have_been_known_as_a_member() -> None:
     assert made.admits(MEMBERS[1])
 
 
-def test_a_guest_that_has_departed_lingers_under_its_own_id_only() -> None:
+def test_a_departed_peer_may_reconnect_only_under_its_own_id() -> None:
     made = roster()
     made.welcome(make_member(4))
     made.welcome(msgspec.structs.replace(make_member(5), id="ab" * 16))
@@ -103,14 +103,14 @@ def test_a_guest_that_has_departed_lingers_under_its_own_id_only() -> None:
     assert made.admits(make_member(5))
 
 
-def test_a_replaced_member_loses_its_place() -> None:
+def test_a_replaced_member_is_dropped_from_the_roster() -> None:
     made = roster()
     other = msgspec.structs.replace(MEMBERS[1], id="ab" * 16)
     assert made.change([MEMBERS[0], other, MEMBERS[2]], [], []) == [2]
     assert made.peer(2) == other
 
 
-def test_a_member_whose_plan_was_aborted_loses_its_place() -> None:
+def test_a_member_whose_join_was_aborted_is_dropped_from_the_roster() -> None:
     """It loses its connection as that member, but may reconnect as an unknown node."""
     made = roster([*MEMBERS, make_member(4)])
     assert made.change(MEMBERS, [], []) == [4]

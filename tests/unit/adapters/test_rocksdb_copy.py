@@ -75,7 +75,7 @@ def test_copies_under_load_include_all_earlier_writes(engine: RocksDbEngine, tmp
 
 
 @pytest.mark.extended
-def test_a_log_that_is_deleted_in_the_meantime_is_copied(
+def test_a_log_file_that_is_deleted_during_a_copy_is_still_copied(
     engine: RocksDbEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What it held is in a table by then, which the manifest that was copied does not name."""
@@ -96,7 +96,7 @@ def test_a_log_that_is_deleted_in_the_meantime_is_copied(
 
 
 @pytest.mark.slow
-def test_a_copy_without_one_of_its_tables_is_made_again(
+def test_a_copy_that_lacks_a_table_file_is_repeated(
     engine: RocksDbEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine.write([(Space.DATA, bytes(8), b"v")])

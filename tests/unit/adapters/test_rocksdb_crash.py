@@ -124,7 +124,7 @@ def test_without_shared_memory_an_unclean_stop_is_treated_as_suspect(
 
 
 @pytest.mark.sources
-def test_posix_shared_memory_tells_a_crash_from_an_older_copy(
+def test_posix_shared_memory_distinguishes_a_crash_from_a_restored_disk(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It replaces /dev/shm on macOS."""
@@ -150,7 +150,9 @@ def test_posix_shared_memory_tells_a_crash_from_an_older_copy(
 
 
 @pytest.mark.extended
-def test_possible_loss_is_repeated_until_a_sync_is_done(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
+def test_possible_data_loss_is_reported_at_each_start_until_a_sync_completes(
+    tmp_path: Path, loop: asyncio.AbstractEventLoop
+) -> None:
     """A node that stops, even cleanly, before it has acted on the finding gets it again."""
     write_and_be_killed(tmp_path / "n1")
     pretend_reboot(tmp_path / "n1")
@@ -214,7 +216,7 @@ def test_a_store_that_never_held_anything_stays_fresh(tmp_path: Path, loop: asyn
     again.close()
 
 
-def test_the_marker_and_the_machine_s_memory_name_the_same_incarnation(
+def test_the_marker_file_and_shared_memory_name_the_same_incarnation(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
     engine = opened(tmp_path / "n1", loop)
@@ -280,7 +282,7 @@ def test_a_copy_of_a_closed_store_is_detected_where_the_original_has_run_since(
 
 @pytest.mark.slow
 @pytest.mark.sources
-def test_a_process_that_dies_while_it_opens_the_store_leaves_no_doubt(
+def test_a_crash_while_opening_the_store_is_not_reported_as_possible_loss(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write_and_be_killed(tmp_path / "n1")
@@ -341,7 +343,9 @@ def test_a_marker_file_of_another_user_is_ignored(
     assert read_high_water_mark(tmp_path / "n1") is None
 
 
-def test_a_declared_snapshot_opens_as_an_older_copy(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
+def test_a_store_declared_as_a_snapshot_opens_as_a_restored_disk(
+    tmp_path: Path, loop: asyncio.AbstractEventLoop
+) -> None:
     engine = opened(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"v")])
     copy = copied(tmp_path / "n1")

@@ -256,7 +256,7 @@ def test_free_fraction_follows_the_file_system(small_disk: Path, loop: asyncio.A
     engine.close()
 
 
-def test_a_merge_that_runs_out_of_space_is_reported(small_disk: Path, loop: asyncio.AbstractEventLoop) -> None:
+def test_a_compaction_that_runs_out_of_space_is_reported(small_disk: Path, loop: asyncio.AbstractEventLoop) -> None:
     engine = opened(small_disk / "n1", loop)
     for _ in range(2):
         engine.write([(Space.DATA, b"%05d" % number, os.urandom(10_000)) for number in range(100)])

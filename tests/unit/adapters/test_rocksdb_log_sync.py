@@ -67,7 +67,7 @@ def bench() -> Iterator[Bench]:
     made.loop.close()
 
 
-def test_requests_made_during_a_sync_share_the_next_one(bench: Bench) -> None:
+def test_sync_requests_made_during_a_sync_share_the_next_one(bench: Bench) -> None:
     bench.request("first")
     assert bench.disk.begun.acquire(timeout=20)
     for name in "abcdef":
@@ -82,7 +82,7 @@ def test_requests_made_during_a_sync_share_the_next_one(bench: Bench) -> None:
     assert bench.syncer.syncs == 2
 
 
-def test_the_first_failure_is_final(bench: Bench) -> None:
+def test_the_first_sync_failure_is_permanent(bench: Bench) -> None:
     bench.disk.failure = BROKEN
     bench.disk.allowed.release()
     bench.request("a")

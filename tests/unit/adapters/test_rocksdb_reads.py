@@ -29,7 +29,7 @@ def engine(tmp_path, callbacks):
         yield reopened
 
 
-def test_a_thread_brings_a_row_into_the_cache_and_a_bulk_scan_does_not(engine, callbacks):
+def test_a_background_read_fills_the_cache_and_a_bulk_scan_does_not(engine, callbacks):
     assert list(engine.bulk_scan(Space.DATA, b"0", b"9")) == [(key, BLOCK) for _, key in ROWS]
     warmed = []
     engine.reads.warm(ROWS[7], warmed.append)
@@ -38,7 +38,7 @@ def test_a_thread_brings_a_row_into_the_cache_and_a_bulk_scan_does_not(engine, c
 
 
 @pytest.mark.sources
-def test_only_slow_reads_of_cold_rows_show_a_slow_disk(engine, monkeypatch):
+def test_only_slow_reads_of_uncached_rows_mark_the_disk_as_slow(engine, monkeypatch):
     monkeypatch.setattr(rocksdb, "WAIT_MIN_S", -1)
     speeds = []
     engine.reads.watch(speeds.append)
@@ -52,7 +52,7 @@ def test_only_slow_reads_of_cold_rows_show_a_slow_disk(engine, monkeypatch):
 
 
 @pytest.mark.sources
-def test_fast_samples_show_a_fast_disk(engine, monkeypatch):
+def test_fast_read_samples_mark_the_disk_as_fast(engine, monkeypatch):
     monkeypatch.setattr(rocksdb_reads, "WAIT_MIN_S", 60)
     speeds = []
     engine.reads.watch(speeds.append)

@@ -130,7 +130,7 @@ def test_a_start_finishes_an_interrupted_swap(store: Path, monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("by", ["get", "scan"])
-def test_the_engine_notes_damage_that_a_read_meets(store: Path, by: str) -> None:
+def test_the_engine_records_damage_found_by_a_read(store: Path, by: str) -> None:
     harm(table(store, 0), "flip")
     with opened(store) as engine:
         assert not engine.damage
@@ -139,7 +139,7 @@ def test_the_engine_notes_damage_that_a_read_meets(store: Path, by: str) -> None
         assert engine.damage
 
 
-def test_the_engine_notes_damage_that_a_merge_meets(store: Path) -> None:
+def test_the_engine_records_damage_found_by_a_compaction(store: Path) -> None:
     harm(table(store, 0), "flip")
     with opened(store) as engine:
         with pytest.raises(StorageError):
@@ -149,7 +149,7 @@ def test_the_engine_notes_damage_that_a_merge_meets(store: Path) -> None:
         assert engine.damage
 
 
-def test_files_that_vanish_under_the_engine_are_found(store: Path) -> None:
+def test_files_deleted_under_a_running_engine_are_detected(store: Path) -> None:
     database = store / "rocksdb"
     with opened(store) as engine:
         assert dict(engine.scan(Space.DATA, b"", END)) == LATEST

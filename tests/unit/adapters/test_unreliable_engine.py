@@ -165,7 +165,7 @@ def test_a_crash_after_a_clean_stop_counts_as_a_crash() -> None:
     assert engine.crash(lose_unsynced=True).report.clean
 
 
-def test_possible_loss_is_repeated_until_a_sync_is_done() -> None:
+def test_possible_data_loss_is_reported_at_each_start_until_a_sync_completes() -> None:
     engine, scheduler = with_five_batches()
     heir = engine.crash(lose_unsynced=True).crash(lose_unsynced=False)
     assert heir.report.may_have_lost_writes
@@ -174,7 +174,7 @@ def test_possible_loss_is_repeated_until_a_sync_is_done() -> None:
     assert not heir.crash(lose_unsynced=False).report.may_have_lost_writes
 
 
-def test_a_store_that_lost_all_it_held_is_fresh() -> None:
+def test_a_store_that_lost_all_its_data_opens_as_new() -> None:
     engine = UnreliableEngine(ManualScheduler())
     put(engine, b"k")
     heir = engine.crash(lose_unsynced=True)
@@ -217,7 +217,7 @@ def test_a_failed_sync_makes_nothing_durable() -> None:
     assert keys(engine.crash(lose_unsynced=True)) == []
 
 
-def test_failing_reads_heal() -> None:
+def test_reads_work_again_after_a_read_failure_ends() -> None:
     engine, _ = with_five_batches()
     engine.fail_with(BROKEN, ["get"])
     for read in (lambda: engine.get(Space.DATA, b"0"), lambda: keys(engine)):
@@ -228,7 +228,7 @@ def test_failing_reads_heal() -> None:
     assert engine.get(Space.DATA, b"5") == b"v"
 
 
-def test_a_failing_disk_outlives_the_process() -> None:
+def test_a_disk_failure_persists_across_a_process_restart() -> None:
     engine, _ = with_five_batches()
     engine.fail_with(FULL)
     heir = engine.crash(lose_unsynced=False)

@@ -67,7 +67,7 @@ def name_of(outcomes: list[Outcome]) -> str:
     return outcome.account.name
 
 
-def test_each_user_has_a_password() -> None:
+def test_each_user_logs_in_with_its_own_password() -> None:
     lock_table = LockTable()
     assert name_of(lock_table.check("default", "sesame")) == "default"
     assert name_of(lock_table.check("shop", PASSWORD)) == "shop"
@@ -82,7 +82,7 @@ def test_without_a_password_the_default_user_needs_none() -> None:
     assert lock_table.check("shop", "anything") == [WRONG]
 
 
-def test_right_credentials_are_hashed_once() -> None:
+def test_correct_credentials_are_hashed_only_once() -> None:
     lock_table = LockTable(held=True)
     waiting = [lock_table.check("shop", PASSWORD, f"10.0.0.{number}:1") for number in range(20)]
     assert waiting == [[]] * 20 and lock_table.hashes == 1
@@ -116,7 +116,7 @@ def test_a_client_that_guesses_passwords_cannot_lock_out_applications() -> None:
     assert name_of(lock_table.check("shop", "random")) == "shop", "also for the first time, and at the same address"
 
 
-def test_an_unknown_user_takes_as_long_as_a_known_one() -> None:
+def test_a_login_of_an_unknown_user_takes_as_long_as_that_of_a_known_one() -> None:
     lock_table = LockTable()
     lock_table.check("nobody", PASSWORD)
     assert lock_table.hashes == 1
@@ -195,7 +195,7 @@ def test_guessing_is_slowed_down_without_affecting_other_clients() -> None:
     assert name_of(new) == "shop"
 
 
-def test_many_guesses_at_once_are_not_faster() -> None:
+def test_concurrent_password_guesses_are_not_faster() -> None:
     lock_table = LockTable()
     found: list[list[Outcome]] = []
     for second in range(60):
@@ -213,7 +213,7 @@ def test_the_penalty_for_guessing_expires() -> None:
     assert lock_table.check("default", "guess") == [WRONG]
 
 
-def test_right_passwords_never_slow_an_address_down() -> None:
+def test_correct_passwords_never_slow_down_an_address() -> None:
     lock_table = LockTable()
     lock_table.logins.renew({f"user{number}": user() for number in range(5 * FREE_FAILURES)})
     for number in range(5 * FREE_FAILURES):

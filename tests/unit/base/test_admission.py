@@ -28,7 +28,7 @@ def test_extra_requests_stay_below_their_fraction_after_the_first_burst() -> Non
     assert extra >= 50 + 499
 
 
-def test_a_budget_saves_no_more_than_its_maximum() -> None:
+def test_a_retry_budget_accumulates_no_more_than_its_maximum() -> None:
     budget = TokenBudget(0.5, 2.0)
     for _ in range(100):
         budget.earn()
@@ -57,7 +57,7 @@ def test_background_work_reaches_full_speed_without_client_requests() -> None:
     assert sum(granted[:20]) >= 10_000, "ten thousand hints within five seconds"
 
 
-def test_the_rate_halves_while_p99_is_above_one_and_a_half_times_the_usual_and_recovers() -> None:
+def test_the_background_rate_halves_while_p99_is_high_and_then_recovers() -> None:
     load = Load()
     for _ in range(50):
         load.window(2.0)
@@ -76,7 +76,7 @@ def test_the_rate_halves_while_p99_is_above_one_and_a_half_times_the_usual_and_r
 
 
 @pytest.mark.parametrize(("slow", "halves"), [(1, False), (2, False), (3, True)])
-def test_the_rate_follows_the_99th_percentile(slow: int, halves: bool) -> None:
+def test_the_background_rate_follows_the_99th_percentile(slow: int, halves: bool) -> None:
     load = Load()
     for _ in range(50):
         load.window(2.0, requests=300)
@@ -87,7 +87,7 @@ def test_the_rate_follows_the_99th_percentile(slow: int, halves: bool) -> None:
     assert (load.admission.rate_per_s < before) is halves
 
 
-def test_the_usual_latency_is_measured_before_background_work_begins_and_an_idle_rate_does_not_grow() -> None:
+def test_the_baseline_latency_is_measured_first_and_the_rate_does_not_grow_while_idle() -> None:
     load = Load()
     for _ in range(20):
         load.window(2.0, wanted=0)
@@ -117,7 +117,7 @@ def test_background_work_speeds_up_quickly_when_client_requests_end() -> None:
     assert load.admission.rate_per_s >= RATE_FIRST_PER_S
 
 
-def test_history_and_samples_are_bounded() -> None:
+def test_the_throttles_history_and_samples_are_bounded() -> None:
     load = Load()
     for _ in range(2 * WINDOWS_KEPT):
         load.window(1.0, requests=20, wanted=0)
@@ -127,7 +127,7 @@ def test_history_and_samples_are_bounded() -> None:
     assert len(load.admission._samples) <= 512
 
 
-def test_a_grant_exceeds_neither_the_request_nor_one_burst_after_a_long_pause() -> None:
+def test_a_token_grant_exceeds_neither_the_request_nor_one_burst_after_a_long_pause() -> None:
     admission = BackgroundAdmission(0.0)
     assert admission.take(0, 3_600_000.0) == 0
     assert admission.take(3, 3_600_000.0) == 3
@@ -144,7 +144,7 @@ def serve(limit: ConcurrencyLimit, begin_ms: float, latency_ms: float, in_flight
     return end_ms
 
 
-def test_the_limit_shrinks_to_the_requests_in_flight_when_most_are_late_and_recovers() -> None:
+def test_the_admission_limit_shrinks_when_most_requests_are_late_and_then_recovers() -> None:
     limit = ConcurrencyLimit(8_192, 0.0)
     now_ms = serve(limit, 0.0, 500.0, in_flight=1_000)
     assert limit.limit == 800
@@ -163,7 +163,7 @@ def test_a_few_slow_requests_on_an_idle_node_do_not_shrink_the_limit(in_flight: 
     assert limit.limit == 8_192
 
 
-def test_the_limit_stays_if_only_half_of_the_requests_are_late() -> None:
+def test_the_admission_limit_stays_if_only_half_of_the_requests_are_late() -> None:
     limit = ConcurrencyLimit(1_000, 0.0)
     for latency_ms in (500.0, 1.0):
         limit.on_done(latency_ms, 0.0 if latency_ms > 1 else LIMIT_WINDOW_MS, 900)

@@ -13,7 +13,7 @@ TEXTS = st.text("0123456789/:@-", max_size=22).map(str.encode)
 
 @examples(30)
 @given(TEXTS, st.integers(0, 30))
-def test_a_byte_is_found_within_the_limit(text: bytes, limit: int) -> None:
+def test_a_byte_search_stops_at_its_limit(text: bytes, limit: int) -> None:
     assert index_of(text, ord(":"), limit) == text.find(b":", 0, limit)
 
 

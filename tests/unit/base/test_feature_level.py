@@ -72,7 +72,7 @@ def test_a_member_that_is_down_blocks_raising_the_level():
     assert levels(cluster) == {FEATURE_LEVEL_MIN}
 
 
-def test_the_level_stays_while_members_change():
+def test_the_feature_level_cannot_be_raised_during_a_membership_change():
     cluster = MembershipCluster(4, level=FEATURE_LEVEL_MIN)
     cluster.begin(1, MembershipChange("leave", "n4"))
     assert isinstance(raised(cluster), Failure) and levels(cluster) == {FEATURE_LEVEL_MIN}

@@ -78,7 +78,9 @@ def test_slots_match_the_crc_definition(name: bytes) -> None:
         (b"default:default:alice", b"default", b"default:default:alice"),
     ],
 )
-def test_a_name_has_a_bucket_if_a_valid_one_is_before_the_first_colon(name: bytes, bucket: bytes, key: bytes) -> None:
+def test_a_key_name_has_a_bucket_if_a_valid_bucket_name_precedes_the_first_colon(
+    name: bytes, bucket: bytes, key: bytes
+) -> None:
     assert split_name(name) == (bucket, key)
     assert canonical_name(bucket, key) == name
 
@@ -93,18 +95,18 @@ names = tricky | st.binary(max_size=KEY_BYTES_MAX)
 
 @examples(30)
 @given(names)
-def test_each_key_has_exactly_one_name(name: bytes) -> None:
+def test_each_key_has_exactly_one_redis_name(name: bytes) -> None:
     """So its slot is the one that cluster clients compute from what they send."""
     assert canonical_name(*split_name(name)) == name
 
 
 @examples(30)
 @given(st.just(b"default") | buckets, names)
-def test_each_key_of_a_bucket_has_a_name_that_leads_back_to_it(bucket: bytes, key: bytes) -> None:
+def test_the_redis_name_of_each_key_round_trips(bucket: bytes, key: bytes) -> None:
     assert split_name(canonical_name(bucket, key)) == (bucket, key)
 
 
-def test_a_longer_key_is_refused() -> None:
+def test_a_key_above_the_length_limit_is_refused() -> None:
     longest = b"k" * KEY_BYTES_MAX
     assert split_name(b"carts:" + longest) == (b"carts", longest)
     for name in (longest + b"k", b"carts:k" + longest, b":1:" + longest, b"default:" + longest, b"default:" * 2**20):
@@ -114,7 +116,7 @@ def test_a_longer_key_is_refused() -> None:
 
 @examples(30)
 @given(st.integers(0, SLOTS - 1), buckets, keys)
-def test_a_storage_key_leads_back_to_its_parts(partition: int, bucket: bytes, key: bytes) -> None:
+def test_a_storage_key_decodes_to_its_parts(partition: int, bucket: bytes, key: bytes) -> None:
     assert split_storage_key(storage_key(partition, bucket, key)) == (partition, bucket, key)
 
 

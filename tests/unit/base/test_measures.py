@@ -27,7 +27,7 @@ LATENCIES = st.floats(LOWEST_MS, BOUNDS_MS[-1] * 0.999)
 
 @examples(30)
 @given(st.lists(LATENCIES, min_size=1, max_size=400), st.sampled_from([0.5, 0.9, 0.99, 0.999, 1.0]))
-def test_quantiles_are_those_of_a_sorted_list_and_at_most_a_quarter_too_high(
+def test_histogram_quantiles_are_at_most_a_quarter_above_the_exact_ones(
     latencies: list[float], quantile: float
 ) -> None:
     histogram = LatencyHistogram()
@@ -52,7 +52,7 @@ def test_values_out_of_range_fall_into_the_outermost_buckets(latency_ms: float, 
     assert histogram.count == 8
 
 
-def test_each_bucket_begins_where_the_last_one_ended() -> None:
+def test_each_histogram_bucket_begins_where_the_previous_one_ends() -> None:
     for index, bound in enumerate(BOUNDS_MS):
         histogram = LatencyHistogram()
         histogram.record(bound * 0.9999)
@@ -64,7 +64,7 @@ def test_an_empty_histogram_has_no_latency() -> None:
     assert quantile_ms([0] * BUCKETS, 0.5) is None
 
 
-def test_recent_figures_drop_samples_older_than_two_windows() -> None:
+def test_recent_statistics_drop_samples_older_than_two_windows() -> None:
     histogram = LatencyHistogram()
     recent = RecentLatencies(histogram, 0.0)
     histogram.record(100.0)

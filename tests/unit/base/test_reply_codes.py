@@ -25,7 +25,7 @@ from tests.unit.resp_session import Session
         ("no such key", None),
     ],
 )
-def test_a_message_has_its_code_inside_a_clients_error(message, code):
+def test_a_reply_code_can_be_read_from_the_clients_error_message(message, code):
     assert code_of(CallerError(f"KV.PUT failed. n1: {message} (no answer from n3)")) is code
 
 
@@ -38,5 +38,5 @@ def test_a_message_has_its_code_inside_a_clients_error(message, code):
         (("KV.SNAPSHOT", "b", "NOTHING"), ReplyCode.SNAPSHOT_USAGE),
     ],
 )
-def test_a_command_that_the_node_does_not_understand_has_a_code(command, code):
+def test_the_reply_to_an_unknown_command_has_an_error_code(command, code):
     assert code_of(CallerError(Session().error(*command))) is code

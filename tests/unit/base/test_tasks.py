@@ -28,14 +28,14 @@ def sleep(world, delay_ms):
     return Wait(lambda resume: world.at(delay_ms, lambda: resume(None)))
 
 
-def test_each_step_chooses_the_time_of_the_next(world, tasks):
+def test_each_task_step_chooses_when_the_next_one_runs(world, tasks):
     times, delays = [], iter([30, 0, None])
     task = tasks.add("t", lambda: times.append(round(world.now_ms)) or next(delays), 10)
     world.run(1_000)
     assert (times, task.state) == ([10, 40, 40], "idle")
 
 
-def test_no_step_runs_before_the_start(world):
+def test_no_task_step_runs_before_the_task_is_started(world):
     tasks = Tasks(Ports(world), Ports(world))
     task = tasks.add("t", lambda: None, 0)
     world.run(10)
@@ -89,7 +89,7 @@ def test_a_failing_step_is_retried_with_bounded_backoff(world, tasks, caplog):
 
 
 @pytest.mark.parametrize("inside_wait", [False, True])
-def test_a_bug_reaches_the_event_loop_and_the_task_continues(world, tasks, inside_wait):
+def test_an_exception_in_a_task_reaches_the_event_loop_and_the_task_continues(world, tasks, inside_wait):
     divisors = iter([0, 1])
 
     async def step():
@@ -106,7 +106,7 @@ def test_a_bug_reaches_the_event_loop_and_the_task_continues(world, tasks, insid
     assert (task.state, task.report().steps, task.report().errors) == ("idle", 2, 1)
 
 
-def test_no_step_begins_or_resumes_after_the_stop(world, tasks):
+def test_no_task_step_begins_or_resumes_after_the_task_is_stopped(world, tasks):
     events = []
 
     async def step():

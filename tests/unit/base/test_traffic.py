@@ -23,7 +23,7 @@ def period(traffic: Traffic, number: int, hot_every: int) -> int:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("hot_every", [2, 10, 25])
-def test_a_key_in_a_fixed_pattern_is_found_with_few_samples(hot_every: int) -> None:
+def test_sampling_finds_a_hot_key_in_a_periodic_access_pattern(hot_every: int) -> None:
     traffic = Traffic(0.0)
     samples = [period(traffic, number, hot_every) for number in range(4)]
     assert max(samples[1:]) < 2 * SAMPLES_WANTED
@@ -38,7 +38,7 @@ def test_a_key_that_is_no_longer_used_is_forgotten() -> None:
     assert traffic.hottest(80_000.0) == []
 
 
-def test_small_changes_leave_room_for_large_puts() -> None:
+def test_small_changes_do_not_displace_large_puts_from_the_traffic_report() -> None:
     traffic = Traffic(0.0)
     for number in range(5 * GROWN_MAX):
         traffic.note_write(0, b"b", b"%d" % number, 1, True)

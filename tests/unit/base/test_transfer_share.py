@@ -21,14 +21,14 @@ def worked(share: TransferShare, step_ms: float, percent: int) -> float:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("step_ms", [0.1, 1.0, 3.0])
 @pytest.mark.parametrize("percent", [5, 40, 90, 100])
-def test_the_share_applies_only_while_there_are_clients(step_ms: float, percent: int) -> None:
+def test_transfers_are_limited_to_their_share_only_while_there_are_clients(step_ms: float, percent: int) -> None:
     assert worked(TransferShare(), step_ms, percent) == pytest.approx(100)
     share = TransferShare()
     share.has_clients = True
     assert worked(share, step_ms, percent) == pytest.approx(percent, rel=0.02)
 
 
-def test_a_node_that_was_paused_does_not_rest_for_long() -> None:
+def test_a_transfer_does_not_back_off_for_long_after_its_node_was_paused() -> None:
     share = TransferShare()
     share.has_clients = True
     share.on_step(0, 60_000, 0, 5)

@@ -180,7 +180,7 @@ def test_the_advice_of_status_works_if_nodes_stay_down(size: int, dead: list[int
 
 
 @pytest.mark.extended
-def test_status_names_no_command_for_a_node_that_others_reach() -> None:
+def test_status_suggests_no_command_for_a_node_that_other_nodes_can_reach() -> None:
     cluster = MembershipCluster(3)
     cluster.cut(1, 3)
     cluster.world.run(2 * AWAY_MS)
@@ -202,7 +202,7 @@ def test_a_node_that_has_joined_cannot_replace_another() -> None:
     assert "n4 is already a member" in refusal(cluster, MembershipChange("join", "n4"))
 
 
-def test_advice_names_all_workers_of_a_host_as_one() -> None:
+def test_advice_names_a_host_instead_of_each_of_its_workers() -> None:
     names = {1: ("n1", "a"), 2: ("n2", "b"), 3: ("n3.1", "c"), 4: ("n3.2", "c"), 5: ("n4", "d")}
     members = [replace(member(number), name=name, host=host) for number, (name, host) in names.items()]
     assert removal(members, [3, 4], [3]) == "`quorate replace n3 --by NEW --stopped` or `quorate leave n3 --stopped`"
@@ -211,7 +211,7 @@ def test_advice_names_all_workers_of_a_host_as_one() -> None:
     assert "leave" not in removal(members[:4], [3, 4], [3]), "two hosts would remain"
 
 
-def test_force_is_not_only_for_a_lost_majority(capsys: pytest.CaptureFixture[str]) -> None:
+def test_force_can_also_be_used_while_a_majority_is_up(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["force", "--help"]) == 0
     text = " ".join(capsys.readouterr().out.split())
     assert "Too few nodes would remain for a bucket's n" in text and "Several nodes are lost" in text

@@ -79,16 +79,14 @@ def test_each_outcome_has_its_exit_code(
 
 
 @pytest.mark.parametrize("arguments", [["show"], ["raise", "--yes"]])
-def test_level_explains_a_node_that_is_older_than_the_command(
+def test_the_level_command_explains_that_a_node_is_older_than_the_cli(
     node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str], arguments: list[str]
 ) -> None:
     assert run(["level", *arguments, "--node", node(b"-ERR unknown command 'KV.LEVEL'\r\n").address]) == 1
     assert "Stop all nodes" in capfd.readouterr().err
 
 
-def test_get_writes_the_value_and_nothing_else(
-    node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]
-) -> None:
+def test_get_prints_only_the_value(node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]) -> None:
     run(["get", "b", "k", "--node", node(FOUND).address])
     assert capfd.readouterr().out == "hello"
 
@@ -218,7 +216,7 @@ def test_error_replies_become_the_matching_exceptions() -> None:
     assert (str(overloaded), overloaded.retry_after_ms) == ("busy; retry in 70 ms", 70)
 
 
-def test_a_link_reads_replies_in_pieces(node: Callable[..., ScriptedNode]) -> None:
+def test_the_cli_connection_reads_replies_that_arrive_in_pieces(node: Callable[..., ScriptedNode]) -> None:
     scripted = node(b"$100000\r\n" + b"x" * 100_000 + b"\r\n")
     with Link(scripted.address) as link:
         assert link.command("GET", "k") == b"x" * 100_000

@@ -29,7 +29,7 @@ from quorate.cli.main import run
         ("put carts alice milk --ttl soon", 2, "1h30m"),
     ],
 )
-def test_a_guessed_command_works_or_names_the_right_one(
+def test_a_commonly_guessed_command_works_or_suggests_the_right_one(
     line: str, code: int, shown: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(line.split()) == code
@@ -37,7 +37,7 @@ def test_a_guessed_command_works_or_names_the_right_one(
 
 
 @pytest.mark.parametrize("folder", ["backups", "nightly", "./verfy", "lists"])
-def test_other_words_and_existing_folders_name_a_backup(
+def test_an_argument_that_is_not_a_subcommand_is_taken_as_a_backup_folder(
     folder: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -55,6 +55,6 @@ def test_a_duration_is_seconds_or_has_units(text: str, seconds: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "h", "1x", "1h30", "-1h", "0.5s", "500ms", "1 h", "2d"])
-def test_other_durations_are_refused(text: str) -> None:
+def test_invalid_durations_are_refused(text: str) -> None:
     with pytest.raises(click.BadParameter):
         Duration(click.IntRange(0, 86_400)).convert(text, None, None)

@@ -35,7 +35,7 @@ def closed_port(monkeypatch):
 
 
 @pytest.mark.parametrize("address", ADDRESSES)
-def test_in_an_address(capsys, closed_port, address):
+def test_a_password_in_an_address_is_not_shown(capsys, closed_port, address):
     error = Unavailable if address == CLIENT_URL else CallerError
     address = address.format(node=closed_port)
     with pytest.raises(error) as refused:
@@ -58,28 +58,28 @@ def test_in_an_address(capsys, closed_port, address):
         ["put", "b", "k", "--file", f"https://ann:{SECRET}@{{node}}/x"],
     ],
 )
-def test_on_the_command_line(capsys, closed_port, arguments):
+def test_a_password_on_the_command_line_is_not_shown(capsys, closed_port, arguments):
     assert run([word.format(node=closed_port) for word in arguments]) in (1, 2)
     assert SECRET not in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("login", [("AUTH", SECRET, "ann"), ("HELLO", 3, "AUTH", f"ann:{SECRET}", "")])
-def test_as_a_user_name(caplog, login):
+def test_a_password_given_as_a_user_name_is_not_shown(caplog, login):
     session = Session(password="sesame")
     session.raw(*login)
     assert "user=(unknown)" in caplog.text and SECRET not in caplog.text
 
 
-def test_as_an_option_of_hello():
+def test_a_password_given_as_an_option_of_hello_is_not_shown():
     assert SECRET not in Session().error("HELLO", 3, SECRET)
 
 
-def test_in_the_url_of_an_action(caplog):
+def test_a_password_in_the_url_of_an_action_is_not_shown(caplog):
     audit = Session().connection.server.logins.audit
     audit.action("ann", "127.0.0.1:1", f"PUT http://ann:{SECRET}@node/buckets/b?password={SECRET}&n=3", "ok")
     assert "node/buckets/b" in caplog.text and SECRET not in caplog.text
 
 
-def test_in_place_of_the_rights_of_a_user(caplog):
+def test_a_password_given_as_a_users_rights_is_not_shown(caplog):
     Session().error("KV.USER", "SET", "ann", SECRET)
     assert "KV.USER SET ann" in caplog.text and SECRET not in caplog.text

@@ -22,7 +22,9 @@ def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return path
 
 
-def test_a_program_that_is_not_on_the_path_is_named_by_its_path(program: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_suggestions_use_the_full_path_of_a_program_that_is_not_on_the_path(
+    program: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(sys, "argv", [".venv/bin/quorate", "up"])
     assert program_name() == ".venv/bin/quorate"
     monkeypatch.setattr(sys, "argv", [str(program), "up"])
@@ -32,7 +34,7 @@ def test_a_program_that_is_not_on_the_path_is_named_by_its_path(program: Path, m
     assert program_name() == str(program)
 
 
-def test_the_plain_name_is_enough_where_the_shell_finds_the_same_program(
+def test_suggestions_use_the_plain_name_if_the_shell_finds_the_same_program(
     program: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "argv", [str(program), "up"])
@@ -46,6 +48,6 @@ def test_the_plain_name_is_enough_where_the_shell_finds_the_same_program(
     assert program_name() == ".venv/bin/quorate", "the shell would run another one"
 
 
-def test_a_module_has_no_better_name(program: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_suggestions_use_the_default_name_when_run_as_a_module(program: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "argv", [str(program.with_name("main.py")), "up"])
     assert program_name() == "quorate"

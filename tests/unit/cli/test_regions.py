@@ -91,7 +91,7 @@ def test_ring_shares_are_calculated_within_each_region(capfd: pytest.CaptureFixt
     assert ["n3", "us", "1", "50.0%", "100.0%"] in rows
 
 
-def test_a_bucket_is_shown_as_it_is_set() -> None:
+def test_a_buckets_regions_are_shown_as_they_were_set() -> None:
     properties = BucketSettings(w="each", regions="eu,us").over(BucketProperties())
     assert property_texts(msgspec.to_builtins(properties))[:3] == ["n=3", "r=2", "w=each"]
     assert "regions=eu,us" in property_texts(msgspec.to_builtins(properties))

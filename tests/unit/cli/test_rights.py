@@ -27,7 +27,7 @@ from tests.unit.cli.scripted_node import ScriptedNode
         ("leave", ["n1", "--yes"]),
     ],
 )
-def test_the_message_names_the_command_and_the_right(
+def test_a_permission_error_names_the_command_and_the_missing_right(
     command: str, arguments: list[str], capfd: pytest.CaptureFixture[str]
 ) -> None:
     def script(request: list[bytes]) -> bytes:

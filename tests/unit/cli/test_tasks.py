@@ -38,7 +38,7 @@ def address(status):
     node.close()
 
 
-def test_json_has_the_failing_task_and_the_nodes_that_report_none(address, capfd):
+def test_json_output_lists_the_failing_task_and_the_nodes_without_a_report(address, capfd):
     assert run(["tasks", "--json", "--node", address]) == 1
     found = json.loads(capfd.readouterr().out)
     failing = [(node, one["name"]) for node, tasks in found["nodes"].items() for one in tasks if one["errors"]]

@@ -61,7 +61,7 @@ def test_a_property_is_not_mistaken_for_the_name_of_a_bucket():
     assert run(["bucket", "set", "n=3", "r=2"]) == 2
 
 
-def test_a_folder_that_does_not_exist_has_no_list_of_backups():
+def test_listing_backups_in_a_missing_folder_is_an_error():
     assert (run(["backup", "list", "."]), run(["backup", "list", "bakcups"])) == (0, 4)
 
 
@@ -76,7 +76,7 @@ def test_an_import_does_not_overwrite_its_source(tmp_path, options):
     assert (tmp_path / "rows.csv").read_text() == "id\na\n"
 
 
-def test_an_export_goes_through_a_link_or_a_pipe_and_replaces_neither(tmp_path):
+def test_an_export_writes_through_a_symlink_or_a_pipe_without_replacing_it(tmp_path):
     link, pipe = tmp_path / "link", tmp_path / "pipe"
     link.symlink_to("file")
     os.mkfifo(pipe)

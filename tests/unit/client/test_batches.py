@@ -43,7 +43,7 @@ def test_requests_are_sent_before_any_reply_has_arrived(play):
 
 
 @pytest.mark.parametrize("fault", [CLOSE, HANG, b"-UNKNOWN no quorum\r\n", b"-OVERLOADED retry-after-ms=1\r\n"])
-def test_other_nodes_get_the_writes_of_a_failed_one_with_the_same_ids(play, fault):
+def test_writes_to_a_failed_node_are_retried_elsewhere_with_the_same_ids(play, fault):
     async def scenario(bucket, cluster, _):
         cluster.nodes[1].script = lambda arguments: fault if arguments[0] == b"KV.PUT" else None
         outcomes = await bucket.put_many(VALUES, timeout_ms=800)

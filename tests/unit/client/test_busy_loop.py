@@ -23,7 +23,7 @@ def keep_busy() -> None:
 
 
 @pytest.mark.slow
-def test_a_busy_loop_does_not_use_up_the_time_of_calls() -> None:
+def test_a_busy_event_loop_does_not_use_up_the_timeout_of_calls() -> None:
     """Ten thousand calls may take the loop longer to start than each of them has time."""
 
     async def main(cluster: FakeCluster) -> None:
@@ -44,7 +44,7 @@ def test_a_busy_loop_does_not_use_up_the_time_of_calls() -> None:
 
 
 @pytest.mark.parametrize("repeated", [False, True])
-def test_a_delayed_request_is_stamped_when_it_is_sent(repeated: bool) -> None:
+def test_a_delayed_request_gets_its_timestamp_when_it_is_sent(repeated: bool) -> None:
     async def main() -> None:
         connection, transport = connection_of(Traffic())
         now = streams.now_ms()
@@ -67,7 +67,7 @@ def test_a_delayed_request_is_stamped_when_it_is_sent(repeated: bool) -> None:
 
 
 @pytest.mark.extended
-def test_time_in_the_queue_does_not_count_for_the_write_of_an_update() -> None:
+def test_queueing_time_does_not_count_against_the_write_of_an_update() -> None:
     async def main(cluster: FakeCluster) -> None:
         async with quorate.aio.connect(cluster.seeds, timeout_ms=TIMEOUT_MS) as db:
             bucket = db.bucket("b")

@@ -26,7 +26,7 @@ def play(request: pytest.FixtureRequest) -> Callable[[Callable[[Any, FakeCluster
     return run
 
 
-def test_conditions_reach_the_node(play) -> None:
+def test_the_client_sends_write_conditions_to_the_node(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         names = db.bucket("names")
         await names.put("k", {}, ttl=1, if_absent=True)
@@ -39,7 +39,7 @@ def test_conditions_reach_the_node(play) -> None:
     play(scenario)
 
 
-def test_a_retry_may_find_that_another_client_was_faster(play) -> None:
+def test_a_retried_conditional_write_fails_if_another_client_was_faster(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         (node,) = cluster.nodes
         node.script = lambda arguments: CLOSE if arguments[0] == b"KV.PUT" else None
@@ -74,7 +74,7 @@ def test_an_update_that_always_loses_the_race_gives_up(play) -> None:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("timeout_ms", [None, 1_000])
-def test_an_update_outlasts_the_clients_limit_while_others_succeed_unless_it_has_its_own(play, timeout_ms) -> None:
+def test_a_contended_update_may_exceed_the_client_timeout_but_not_its_own(play, timeout_ms) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         (node,) = cluster.nodes
         seen: list[int] = []

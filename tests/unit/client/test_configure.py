@@ -38,7 +38,7 @@ def status_of(*ring_versions):
     return {"members": [{"report": {"ring_version": version} if version else {}} for version in ring_versions]}
 
 
-def test_it_waits_for_a_long_change() -> None:
+def test_configure_waits_for_a_long_change() -> None:
     bucket = bucket_that_shows([CHANGING, CHANGING, {"conflicts": "none"}, status_of(7, 7)])
     assert bucket.configure(conflicts="none") == {"conflicts": "none"}
 
@@ -51,7 +51,7 @@ def test_it_waits_for_a_long_change() -> None:
         ({}, {"regions": "eu"}, {"regions": "eu"}),
     ],
 )
-def test_it_waits_until_every_reachable_node_has_the_change(before, change, after) -> None:
+def test_configure_waits_until_every_reachable_node_has_the_change(before, change, after) -> None:
     changing = {**before, "becomes": change}
     documents = [
         changing | {"bucket": "b"},
@@ -65,16 +65,16 @@ def test_it_waits_until_every_reachable_node_has_the_change(before, change, afte
     assert not documents
 
 
-def test_it_does_not_wait_for_a_node_that_is_down() -> None:
+def test_configure_does_not_wait_for_a_node_that_is_down() -> None:
     changing = {"w": 2, "becomes": {"w": 1}}
     assert bucket_that_shows([changing, status_of(7, None)]).configure(w=1) == changing
 
 
-def test_it_does_not_wait_for_the_change_of_another_call() -> None:
+def test_configure_does_not_wait_for_the_change_of_another_call() -> None:
     assert bucket_that_shows([CHANGING]).configure(ttl=60) == CHANGING
 
 
-def test_its_only_attempt_outlasts_the_wait_of_the_node() -> None:
+def test_configure_allows_its_single_attempt_more_time_than_the_node_waits() -> None:
     router, attempts_ms = router_of(ring_of([1, 2, 3])), []
 
     def execute(command: Command, timeout_ms: float) -> bytes:
@@ -85,7 +85,7 @@ def test_its_only_attempt_outlasts_the_wait_of_the_node() -> None:
     assert attempts_ms[0] > PATIENCE_MS + CONVERSION_PATIENCE_MS + CONFIRMATION_MS_MIN
 
 
-def test_it_reports_a_change_that_was_taken_back() -> None:
+def test_configure_reports_an_aborted_change() -> None:
     bucket = bucket_that_shows([CHANGING, {"conflicts": "siblings"}])
     with pytest.raises(Unavailable):
         bucket.configure(conflicts="none")

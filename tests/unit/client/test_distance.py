@@ -72,7 +72,7 @@ def test_a_client_far_from_all_nodes_works_with_default_settings(flavour: str) -
 
 
 @pytest.mark.sources
-def test_a_retry_needs_no_more_time_than_its_call_has_left(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_retry_to_a_distant_node_fits_in_the_time_that_its_call_has_left(monkeypatch: pytest.MonkeyPatch) -> None:
     """The silent node owes an answer for much longer than the call has time."""
 
     async def main(cluster: FakeCluster) -> None:
@@ -132,7 +132,7 @@ def test_two_silent_nodes_leave_time_for_a_third_however_far_it_is() -> None:
         assert useful == (2 if distance_ms == 300.0 else 3)
 
 
-def test_no_call_is_spent_on_finding_out_that_a_far_node_is_still_far() -> None:
+def test_the_client_does_not_spend_calls_on_remeasuring_a_distant_node() -> None:
     router = router_of(ring_of([1, 2, 3]))
     far, *near = replicas = router.replicas(b"b", 0)
     far.distance_ms = ROUND_TRIP_MS
@@ -155,7 +155,7 @@ def test_probes_wait_longer_in_case_the_node_is_distant() -> None:
     assert patience[0] == PROBE_TIMEOUT_MS and patience[-1] == 4 * PROBE_TIMEOUT_MS
 
 
-def test_another_loop_or_process_knows_the_distances() -> None:
+def test_measured_distances_carry_over_to_another_event_loop_or_process() -> None:
     router = far_router()
     next(iter(router.nodes.values())).distance_ms = 7.0
     assert [node.distance_ms for node in router.renewed().nodes.values()] == [7.0, ROUND_TRIP_MS, ROUND_TRIP_MS]

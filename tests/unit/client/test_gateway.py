@@ -32,7 +32,7 @@ def behind_gateway(members: int) -> tuple[Router[Node], Node]:
     return router, seed
 
 
-def test_the_gateway_is_asked_while_no_member_answers_and_only_then() -> None:
+def test_the_client_uses_the_gateway_only_while_no_member_answers() -> None:
     router, seed = behind_gateway(3)
     replicas = router.replicas(b"b", 0)
     assert router.pick(replicas) is seed
@@ -54,7 +54,7 @@ def test_a_member_that_is_down_for_a_moment_needs_no_gateway() -> None:
     assert router.pick(replicas) in others
 
 
-def test_one_unreachable_address_at_a_time_is_probed_and_every_one_in_its_turn() -> None:
+def test_unreachable_addresses_are_probed_one_at_a_time_in_rotation() -> None:
     router, _ = behind_gateway(50)
     probed, now = [], 0.0
     while now < 200_000:
@@ -105,7 +105,9 @@ def swallow(cluster: FakeCluster) -> None:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("unreachable", [refuse, swallow])
-def test_calls_go_on_through_the_seed(flavour: str, unreachable: Callable[[FakeCluster], None]) -> None:
+def test_calls_continue_through_the_seed_when_members_are_unreachable(
+    flavour: str, unreachable: Callable[[FakeCluster], None]
+) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         bucket = db.bucket("b")
         for number in range(50):

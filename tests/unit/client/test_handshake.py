@@ -146,7 +146,7 @@ def test_both_handshake_commands_share_one_round_trip(flavour: str) -> None:
 
 
 @both
-def test_a_node_that_never_reports_its_cluster_gets_no_write(flavour: str) -> None:
+def test_a_node_that_never_reports_its_cluster_id_gets_no_write(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         async with connected(flavour, cluster.seeds) as db:
             cluster.kill(0)

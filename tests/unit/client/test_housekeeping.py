@@ -93,7 +93,7 @@ def test_suspected_members_are_asked_last_and_after_the_seeds() -> None:
     assert order == sorted(order)
 
 
-def test_every_member_is_asked_in_its_turn() -> None:
+def test_ring_refreshes_rotate_among_all_members() -> None:
     router: Router[Node] = Router(Node)
     router.install(ring_of([1, 2, 3], version=7))
     asked = [learn(router, [], dict.fromkeys(router.nodes))[0][0][0] for _ in range(6)]
@@ -127,7 +127,7 @@ def test_while_nodes_join_the_client_routes_to_the_replicas_that_serve_reads() -
     assert router.ring.version == 4
 
 
-def test_a_ring_with_an_invalid_read_side_is_ignored() -> None:
+def test_a_ring_with_invalid_read_replicas_is_ignored() -> None:
     router: Router[Node] = Router(Node)
     before = staged(ring_of([1, 2]))
     joint = begin(before, "plan", Side(before.members, [7] * 16), [])
@@ -143,7 +143,7 @@ def test_the_default_n_comes_with_the_ring_and_an_invalid_n_is_ignored() -> None
         assert len(router.replicas(b"b", 0)) == n
 
 
-def test_a_node_under_another_name_reports_buckets_and_a_missing_report_changes_nothing() -> None:
+def test_bucket_placement_is_learned_from_a_renamed_node_and_kept_if_a_report_is_missing() -> None:
     router: Router[Node] = Router(Node)
     ring = ring_of([1, 2, 3])
 
@@ -213,7 +213,7 @@ def test_the_client_learns_the_placement_of_buckets() -> None:
         assert placement_of_buckets(useless) == {}
 
 
-def test_the_ring_is_polled_at_its_interval_and_sooner_when_wanted() -> None:
+def test_the_ring_is_polled_at_its_interval_and_sooner_on_demand() -> None:
     router: Router[Node] = Router(Node)
     router.install(ring_of([1, 2]))
     timetable = Timetable(0.0)

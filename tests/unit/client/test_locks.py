@@ -54,7 +54,7 @@ def lock_in(bucket: OneKey, timeout: float) -> Lock:
     return Lock(asynchronous_locks.Lock(bucket, no_pause, "job", 10, timeout))
 
 
-def test_a_client_recognises_its_own_writes() -> None:
+def test_a_lock_client_recognises_its_own_retried_writes() -> None:
     bucket = OneKey()
     lock = lock_in(bucket, timeout=5)
     bucket.lose = 1
@@ -85,7 +85,7 @@ def test_a_lock_that_cannot_be_released_expires() -> None:
     assert not lock.token
 
 
-def test_a_lock_that_took_longer_than_its_ttl_is_acquired_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lock_whose_acquisition_took_longer_than_its_ttl_is_acquired_again(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = [0.0, 0.0, 11.0]
     monkeypatch.setattr(
         "quorate.client.asynchronous_locks.monotonic", lambda: now_s.pop(0) if len(now_s) > 1 else now_s[0]

@@ -40,7 +40,7 @@ def test_a_url_names_hosts_and_credentials(url, addresses, login):
     assert options(url) == (addresses, login, False)
 
 
-def test_variables_count_only_without_an_address(monkeypatch):
+def test_environment_variables_apply_only_if_no_address_is_given(monkeypatch):
     assert options() == (["127.0.0.1:7401"], None, False)
     for name, value in {"NODE": "h1:1,h2:2", "USER": "ann", "PASSWORD": "pw", "TLS": "0", "CA": ""}.items():
         monkeypatch.setenv(f"QUORATE_{name}", value)
@@ -76,7 +76,7 @@ def test_the_error_for_a_bad_url_shows_no_password(url):
     assert "sesame" not in "".join(traceback.format_exception(raised.value))
 
 
-def test_no_variable_of_a_failed_connect_shows_the_password():
+def test_the_traceback_variables_of_a_failed_connect_do_not_show_the_password():
     with FakeCluster(1, password="other") as cluster, pytest.raises(quorate.CallerError) as raised:
         quorate.connect(f"quorate://:sesame@{cluster.seeds}", timeout_ms=PATIENT_MS)
     assert "sesame" not in repr([entry.locals for entry in raised.traceback[1:]])

@@ -72,7 +72,7 @@ def test_a_client_belongs_to_the_region_that_is_named_or_nearest(
     assert {region_of(router, node) for node in router.replicas(b"b", NO_SLOT)} == {own}
 
 
-def test_other_regions_are_asked_by_their_distance_once_the_own_one_does_not_answer() -> None:
+def test_other_regions_are_tried_nearest_first_when_the_clients_own_does_not_answer() -> None:
     router = measured_router()
     asked = []
     while (node := router.choose(b"b", put(), asked)) is not None:
@@ -110,7 +110,7 @@ def test_a_client_stays_in_its_region_unless_another_is_much_nearer() -> None:
     assert eu.abroad == 1
 
 
-def test_another_loop_or_process_stays_in_the_region() -> None:
+def test_the_chosen_region_carries_over_to_another_event_loop_or_process() -> None:
     router = measured_router(distances_ms={"eu": 80.0, "us": 2.0, "ap": 300.0}).renewed()
     assert router.regions.own == "us"
     assert {region_of(router, node) for node in router.replicas(b"b", 0)} == {"us"}
@@ -152,7 +152,7 @@ def test_an_unknown_region_is_refused_with_the_list_of_regions() -> None:
         regions.to_measure(0)
 
 
-def test_clients_measure_different_nodes() -> None:
+def test_different_clients_measure_latency_to_different_nodes() -> None:
     router = measured_router(distances_ms={"eu": 1.0})
     measured = {tuple(node.address for node in router.regions.to_measure(number)) for number in range(9)}
     assert len(measured) == 3 and all(len(addresses) == 4 for addresses in measured)
@@ -165,7 +165,7 @@ def gets(nodes: list[FakeNode]) -> int:
 @pytest.mark.sample(2)
 @both
 @pytest.mark.parametrize("region", [None, "eu"])
-def test_whichever_seed_answers_requests_go_to_the_own_region(flavour: str, region: str | None) -> None:
+def test_requests_go_to_the_clients_own_region_whichever_seed_answers(flavour: str, region: str | None) -> None:
     """The seeds are on another continent."""
 
     async def main(cluster: FakeCluster, seeds: list[str]) -> None:

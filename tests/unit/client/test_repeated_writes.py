@@ -57,7 +57,7 @@ def test_a_write_is_retried_unchanged(flavour: str) -> None:
 
 @pytest.mark.parametrize("flavour", ["sync", "async"])
 @pytest.mark.parametrize("reply", [b"-UNAVAILABLE n2 is down\r\n", b"-ERR too many siblings\r\n", LOST])
-def test_a_refused_retry_leaves_the_first_attempt_unknown(flavour: str, reply: bytes) -> None:
+def test_a_refused_retry_leaves_the_outcome_of_the_first_attempt_unknown(flavour: str, reply: bytes) -> None:
     async def main(cluster: FakeCluster) -> None:
         async with connected(flavour, cluster.seeds) as db:
             answer(cluster, LOST)

@@ -141,7 +141,7 @@ def test_a_refusal_ends_a_call_immediately_with_the_nodes_message() -> None:
         operation.failed(node, hiredis.ReplyError("ERR w=9 is above n=3"), attempt_ms, 1.0)
 
 
-def test_a_refusal_after_a_lost_attempt_is_unknown() -> None:
+def test_a_refusal_after_a_lost_attempt_is_reported_as_an_unknown_outcome() -> None:
     _, operation = start(put())
     assert isinstance(ending(operation, [FailureKind.TIMED_OUT, FailureKind.REFUSED]), OutcomeUnknown)
 
@@ -198,7 +198,7 @@ def test_a_call_retries_in_rounds_with_growing_pauses_until_its_deadline() -> No
     assert 0.9 * TIMEOUT_MS < asked_at[-1] < TIMEOUT_MS, "the last round begins just before the deadline"
 
 
-def test_pauses_are_bounded_and_differ() -> None:
+def test_retry_pauses_are_bounded_and_jittered() -> None:
     pauses = Pauses(REQUEST_TIMEOUT_MAX_MS)
     found = [pauses.next_ms(1_000.0 + index / 100) for index in range(100)]
     assert max(found) <= RETRY_DELAY_MAX_MS and min(found[6:]) >= RETRY_DELAY_MAX_MS / 2
@@ -213,7 +213,7 @@ def test_only_some_of_many_nodes_are_tried_between_two_pauses() -> None:
     assert operation.next(0.0)[0] is None
 
 
-def test_after_unavailable_a_write_is_not_tried_on_suspected_nodes() -> None:
+def test_a_write_that_got_unavailable_is_not_retried_on_suspected_nodes() -> None:
     router, operation = start(put())
     healthy, *others = router.nodes.values()
     for other in others:
@@ -240,12 +240,12 @@ def test_one_silent_node_leaves_time_for_another() -> None:
     assert attempt_ms <= TIMEOUT_MS / 2
 
 
-def test_a_lone_node_gets_all_the_time() -> None:
+def test_the_only_node_gets_the_whole_timeout() -> None:
     _, operation = start(put(), nodes=1)
     assert asked(operation)[1] == TIMEOUT_MS
 
 
-def test_a_cluster_wide_request_gets_half_the_time() -> None:
+def test_a_cluster_wide_request_gets_half_the_timeout_per_attempt() -> None:
     _, operation = start(read_command("KV.STATUS"))
     assert asked(operation)[1] == TIMEOUT_MS / 2
 
@@ -259,7 +259,7 @@ def test_retries_are_a_tenth_of_the_calls_in_the_long_run() -> None:
     assert sum(budget.spend(3_000.0) for _ in range(1_000)) == 3 * RETRY_TOKENS_PER_S, "and a trickle"
 
 
-def test_without_a_token_a_call_waits_and_one_that_succeeds_gives_its_tokens_back() -> None:
+def test_a_retry_waits_for_a_budget_token_and_a_successful_call_returns_its_tokens() -> None:
     budget = RetryBudget()
     while budget.spend(0.0):
         pass
@@ -284,7 +284,9 @@ def test_without_a_token_a_call_waits_and_one_that_succeeds_gives_its_tokens_bac
     kind_of_call=st.sampled_from(["read", "put", "once"]),
     nodes=st.integers(1, 4),
 )
-def test_the_reported_outcome_is_true(kinds: list[FailureKind], kind_of_call: str, nodes: int) -> None:
+def test_the_reported_outcome_matches_what_the_nodes_did(
+    kinds: list[FailureKind], kind_of_call: str, nodes: int
+) -> None:
     """Tries all sequences of failures. The outcome is "not done" exactly if no attempt may have been done."""
     command = {"read": read(), "put": put(), "once": bucket_command(b"carts", {"n": 1})}[kind_of_call]
     _, operation = start(command, nodes=nodes)

@@ -64,7 +64,7 @@ def test_equal_nodes_share_the_load() -> None:
     assert set(picked.values()) == {33}
 
 
-def test_a_node_a_hundred_times_slower_gets_nothing_however_busy_the_others_are() -> None:
+def test_a_node_a_hundred_times_slower_gets_no_requests_however_busy_the_others_are() -> None:
     router = router_of(ring_of([1, 2, 3]))
     slow, *fast = router.replicas(b"b", 0)
     slow.observe(100.0)
@@ -105,7 +105,7 @@ def test_a_silent_node_is_avoided_at_once_whatever_its_latency_was() -> None:
     assert router.pick(replicas) is best
 
 
-def test_if_all_are_silent_nothing_changes() -> None:
+def test_routing_is_unchanged_if_all_nodes_are_silent() -> None:
     router = router_of(ring_of([1, 2, 3]))
     replicas = router.replicas(b"b", 0)
     for node, latency_ms in zip(replicas, (9.0, 1.0, 5.0), strict=True):
@@ -145,7 +145,7 @@ def test_an_error_reply_shows_that_the_node_is_alive() -> None:
     assert node.latency_ms >= 125.0, "but it is no fast node"
 
 
-def test_without_replicas_any_other_node_forwards() -> None:
+def test_a_request_goes_to_any_other_node_if_no_replica_is_usable() -> None:
     router = router_of(ring_of([1, 2, 3, 4]))
     replicas = router.replicas(b"b", 0)
     for node in replicas:
@@ -173,7 +173,7 @@ def test_a_newer_ring_keeps_known_nodes_and_releases_departed_ones() -> None:
     assert all(node in router.nodes.values() for slot in range(0, SLOTS, 512) for node in router.replicas(b"b", slot))
 
 
-def test_a_member_that_has_moved_is_another_node_with_the_same_partitions() -> None:
+def test_a_member_with_a_new_address_gets_a_new_connection_and_keeps_its_partitions() -> None:
     router = router_of(ring_of([1, 2, 3]))
     before = dict(router.nodes)
     before["127.0.0.1:7402"].suspect(0.0)
@@ -187,7 +187,7 @@ def test_a_member_that_has_moved_is_another_node_with_the_same_partitions() -> N
     assert all(there in router.replicas(b"b", slot) for slot in range(0, SLOTS, 512))
 
 
-def test_the_defaults_come_from_the_cluster_whatever_its_members_are() -> None:
+def test_default_quorums_come_from_the_cluster_not_from_its_member_count() -> None:
     router: Router[Node] = Router(Node)
     router.install(ring_of([1]), default_n=1)
     assert len(router.replicas(b"b", 0)) == 1

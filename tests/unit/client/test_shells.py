@@ -71,7 +71,7 @@ def whoever_comes_first(cluster: FakeCluster, verb: bytes, reply: object) -> lis
     return chosen
 
 
-def test_put_get_delete(play) -> None:
+def test_a_value_can_be_put_read_and_deleted(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         carts = db.bucket("carts")
         assert not await carts.get("alice")
@@ -84,7 +84,7 @@ def test_put_get_delete(play) -> None:
     play(scenario)
 
 
-def test_arguments_arrive(play) -> None:
+def test_call_arguments_reach_the_node(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         carts = db.bucket("carts")
         await carts.put("k", b"v", context="tok", w=2, ttl=60, content_type="image/png", timeout_ms=20_000, strict=True)
@@ -146,7 +146,7 @@ def test_a_bucket_with_one_replica_is_routed_to_it(flavour: str) -> None:
 @pytest.mark.parametrize(
     "trouble", [CLOSE, HANG, b"-UNAVAILABLE n2 is down\r\n", b"?garbage\r\n", b":5\r\n", b"-UNKNOWN\r\n"]
 )
-def test_one_troubled_node_is_worked_around(play, trouble: object) -> None:
+def test_calls_avoid_one_failing_node(play, trouble: object) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         for verb in (b"KV.PUT", b"KV.GET"):
             troubled = whoever_comes_first(cluster, verb, trouble)
@@ -165,7 +165,7 @@ def test_one_troubled_node_is_worked_around(play, trouble: object) -> None:
 
 
 @pytest.mark.slow
-def test_a_dead_node_is_worked_around_and_used_again_when_back(play) -> None:
+def test_calls_avoid_a_dead_node_and_use_it_again_when_it_returns(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         bucket = db.bucket("b")
         troubled = whoever_comes_first(cluster, b"KV.GET", CLOSE)
@@ -187,7 +187,7 @@ def test_a_dead_node_is_worked_around_and_used_again_when_back(play) -> None:
     play(scenario)
 
 
-def test_silence_everywhere_is_unknown_for_a_write_and_unavailable_for_a_read(play) -> None:
+def test_if_all_nodes_are_silent_a_write_is_unknown_and_a_read_is_unavailable(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         for node in cluster.nodes:
             node.script = lambda arguments: HANG if arguments[0] in (b"KV.PUT", b"KV.GET", b"KV.DEL") else None
@@ -201,7 +201,7 @@ def test_silence_everywhere_is_unknown_for_a_write_and_unavailable_for_a_read(pl
     play(scenario)
 
 
-def test_no_node_at_all_is_unavailable_also_for_a_write(play) -> None:
+def test_a_write_is_unavailable_if_no_node_can_be_reached(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         await db.bucket("b").put("k", b"")
         for index in range(3):
@@ -213,7 +213,7 @@ def test_no_node_at_all_is_unavailable_also_for_a_write(play) -> None:
     play(scenario)
 
 
-def test_what_the_nodes_say_of_missing_replicas_reaches_the_caller(play) -> None:
+def test_the_missing_replicas_that_a_node_reports_reach_the_caller(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         for node in cluster.nodes:
             node.script = on(b"KV.PUT", b"-UNAVAILABLE 1 of 2 replicas answered; n2, n3 did not\r\n")
@@ -223,7 +223,7 @@ def test_what_the_nodes_say_of_missing_replicas_reaches_the_caller(play) -> None
     play(scenario)
 
 
-def test_overload_is_waited_out(play) -> None:
+def test_a_call_waits_until_overload_ends(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         for node in cluster.nodes:
             node.script = on(b"KV.PUT", b"-OVERLOADED retry-after-ms=1 shed\r\n", b"$2\r\nok\r\n")
@@ -237,7 +237,7 @@ def test_overload_is_waited_out(play) -> None:
     play(scenario)
 
 
-def test_clocks_that_have_parted_are_compared_anew(play) -> None:
+def test_the_clock_offset_is_measured_again_after_clocks_drift_apart(play) -> None:
     """As after one of the machines was suspended: the node takes every write on the connection to be late."""
 
     async def scenario(db: Any, cluster: FakeCluster) -> None:
@@ -291,7 +291,7 @@ def test_wrong_arguments_are_refused_before_anything_is_sent(play) -> None:
     play(scenario)
 
 
-def test_authentication(play) -> None:
+def test_the_client_authenticates_with_its_password(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         for index in range(9):
             await db.bucket("b").put(f"k{index}", b"")
@@ -301,7 +301,7 @@ def test_authentication(play) -> None:
 
 
 @pytest.mark.parametrize(("password", "words"), [(None, "pass password="), ("wrong", "wrong password")])
-def test_bad_authentication(flavour: str, password: str | None, words: str) -> None:
+def test_wrong_credentials_raise_an_error(flavour: str, password: str | None, words: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         with pytest.raises(CallerError, match=words):
             async with connected(flavour, cluster.seeds, password=password):
@@ -311,7 +311,7 @@ def test_bad_authentication(flavour: str, password: str | None, words: str) -> N
         asyncio.run(main(cluster))
 
 
-def test_seeds(flavour: str) -> None:
+def test_the_client_connects_through_any_working_seed(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         cluster.kill(0)
         async with connected(flavour, cluster.seeds, timeout_ms=2_000) as db:
@@ -354,7 +354,7 @@ def test_a_failure_makes_the_client_learn_the_new_ring(play) -> None:
         FakeCluster.ring_of = with_three
 
 
-def test_a_request_under_way_at_a_node_that_leaves_is_answered_by_it(flavour: str) -> None:
+def test_a_leaving_node_answers_the_requests_in_flight(flavour: str) -> None:
     """The client learns that n1 has left while it waits for n1's answer."""
 
     async def main(cluster: FakeCluster) -> None:
@@ -441,7 +441,7 @@ def test_update_of_an_absent_key_begins_with_none(play) -> None:
     play(scenario)
 
 
-def test_update_changes_once_within_its_time_and_never_to_nothing(play) -> None:
+def test_update_calls_its_function_once_within_the_timeout_and_refuses_none_as_a_result(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         (node,) = cluster.nodes
         seen = []
@@ -458,7 +458,7 @@ def test_update_changes_once_within_its_time_and_never_to_nothing(play) -> None:
     play(scenario, nodes=1)
 
 
-def test_further_attempts_start_an_update_again_that_was_not_done(play) -> None:
+def test_an_update_that_was_not_applied_is_restarted_if_attempts_remain(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         (node,) = cluster.nodes
         bucket, seen = db.bucket("b"), []
@@ -482,7 +482,7 @@ def test_further_attempts_start_an_update_again_that_was_not_done(play) -> None:
     play(scenario, nodes=1)
 
 
-def test_documents(play) -> None:
+def test_the_client_reads_admin_documents(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         assert await db.status() == {"nodes": 3}
         assert await db.ring() == cluster.ring
@@ -503,7 +503,7 @@ def test_documents(play) -> None:
     play(scenario, timeout_ms=1_000)
 
 
-def test_a_closed_client_says_so(play) -> None:
+def test_a_closed_client_raises_an_error(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         await db.close()
         await db.close()
@@ -513,7 +513,7 @@ def test_a_closed_client_says_so(play) -> None:
     play(scenario)
 
 
-def test_a_plain_redis_is_recognised(flavour: str) -> None:
+def test_the_client_detects_a_plain_redis_server(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         cluster.nodes[0].script = on(b"KV.RING", b"-ERR unknown command 'KV.RING'\r\n")
         with pytest.raises(CallerError, match="not the client port of a Quorate node"):

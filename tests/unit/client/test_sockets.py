@@ -61,7 +61,7 @@ def test_a_connection_with_a_reply_outstanding_is_not_used_again() -> None:
 
 
 @pytest.mark.sources
-def test_the_sockets_of_a_node_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_number_of_sockets_to_a_node_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sockets, "SOCKETS_PER_NODE_MAX", 1)
     with FakeCluster(1) as cluster:
         arrived = threading.Event()
@@ -146,7 +146,7 @@ def test_nothing_is_sent_once_connecting_has_used_up_the_time(monkeypatch: pytes
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_threads_that_wait_for_a_connection_lose_no_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_for_a_connection_does_not_use_up_a_threads_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each reply takes 50 ms, so that the last of 40 calls waits twice as long as it has time."""
 
     def slowly(arguments: list[bytes]) -> None:

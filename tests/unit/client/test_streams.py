@@ -21,7 +21,7 @@ from tests.unit.client.examples import FakeTransport, admission, connection_of
 from tests.unit.client_fakes import HANG, FakeCluster
 
 
-def test_one_loop_turn_is_one_write_and_split_replies_find_their_requests() -> None:
+def test_requests_of_one_loop_turn_share_a_write_and_split_replies_are_matched_to_them() -> None:
     async def main() -> None:
         traffic = Traffic()
         connection, transport = connection_of(traffic)
@@ -61,7 +61,7 @@ def test_a_node_that_left_may_answer_pending_requests_and_gets_no_new_ones() -> 
     asyncio.run(main())
 
 
-def test_a_cancelled_request_keeps_its_place() -> None:
+def test_a_cancelled_request_keeps_its_place_in_the_reply_order() -> None:
     async def main() -> None:
         traffic = Traffic()
         connection, _ = connection_of(traffic)
@@ -134,7 +134,7 @@ def test_a_node_that_stops_responding_counts_as_silent_until_it_answers() -> Non
     asyncio.run(main())
 
 
-def test_a_node_that_is_heard_on_one_connection_is_not_silent_on_the_other() -> None:
+def test_a_node_that_answers_on_one_connection_is_not_considered_silent_on_another() -> None:
     async def main() -> None:
         traffic = Traffic()
         held_up, _ = connection_of(traffic)

@@ -32,7 +32,7 @@ def update(flavour: str, properties: dict | None, merge, read_reply: bytes = UNC
 
 
 @pytest.mark.parametrize("flavour", ["sync", "async"])
-def test_an_update_that_cannot_read_writes_a_sibling(flavour: str) -> None:
+def test_an_update_that_cannot_read_in_a_partition_writes_a_sibling(flavour: str) -> None:
     result, (put,) = update(flavour, SIBLINGS, list.__add__)
     assert result == ["eggs"]
     assert put[put.index(b"CTX") + 1] == b""
@@ -52,7 +52,7 @@ def test_an_update_that_cannot_read_writes_a_sibling(flavour: str) -> None:
     ],
     ids=["no merge", "overloaded", "lww", "none", "strict", "converting", "unknown bucket"],
 )
-def test_an_update_that_cannot_read_writes_nothing_in_other_cases(
+def test_an_update_that_cannot_read_writes_nothing_unless_a_sibling_is_safe(
     properties: dict | None, merge, read_reply: bytes
 ) -> None:
     result, puts = update("async", properties, merge, read_reply)

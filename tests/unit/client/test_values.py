@@ -34,7 +34,7 @@ def test_json_values_come_back_equal(value: Any) -> None:
 
 @examples(30)
 @given(st.binary())
-def test_bytes_pass_through(value: bytes) -> None:
+def test_bytes_are_stored_unchanged(value: bytes) -> None:
     assert encode_value(value, None, None) == (value, "")
     assert decode_value(value, "", None) == value
     assert decode_value(value, "application/octet-stream", None) == value

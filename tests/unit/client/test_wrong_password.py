@@ -50,7 +50,7 @@ def restart(cluster: FakeCluster, change: Callable[[FakeNode], None]) -> None:
 
 @pytest.mark.slow
 @both
-def test_each_node_is_asked_once_and_the_error_is_short(flavour: str) -> None:
+def test_a_wrong_password_is_tried_once_per_node_and_gives_a_short_error(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         for node in cluster.nodes:
             refuse(node, delay_s=0.6)
@@ -128,7 +128,7 @@ def test_the_limit_for_guesses_is_reported_to_the_caller(flavour: str) -> None:
         (TOO_MANY, Overloaded, "too many wrong passwords from this address; retry in 5000 ms"),
     ],
 )
-def test_a_command_asks_each_node_once(
+def test_a_cli_command_tries_a_wrong_password_once_per_node(
     monkeypatch: pytest.MonkeyPatch, reply: bytes, error: type[Exception], words: str
 ) -> None:
     # With TLS, session tickets come right after the handshake. They are no reason to connect again.
@@ -142,7 +142,7 @@ def test_a_command_asks_each_node_once(
         assert logins(cluster) == [1, 1, 1]
 
 
-def test_a_command_uses_the_node_that_accepts() -> None:
+def test_a_cli_command_uses_the_node_that_accepts_its_password() -> None:
     with FakeCluster(3, password="secret") as cluster:
         refuse(cluster.nodes[0])
         with Link(cluster.seeds, "secret") as link:
@@ -150,7 +150,7 @@ def test_a_command_uses_the_node_that_accepts() -> None:
         assert logins(cluster) == [1, 1, 0]
 
 
-def test_a_command_that_follows_a_change_leaves_out_the_nodes_that_refuse() -> None:
+def test_a_cli_command_that_follows_a_plan_skips_nodes_that_refuse_its_password() -> None:
     with FakeCluster(3, password="secret") as cluster:
         members = json.dumps({"members": [{"client_address": node.address} for node in cluster.nodes]})
         for node in cluster.nodes:

@@ -62,7 +62,7 @@ def put(found, seen):
 
 
 @pytest.mark.parametrize("states", [*combinations(HISTORY, 2), *combinations(HISTORY, 3)])
-def test_replicas_that_convert_different_states_merge_as_they_would_have(states):
+def test_replicas_converted_from_different_states_merge_as_they_would_have_before(states):
     survivors = {
         one[3]
         for _, siblings in states
@@ -95,7 +95,7 @@ def test_a_writer_is_not_credited_with_old_siblings_that_it_has_not_seen():
     assert values(second) == [b"left", b"middle", b"new", b"right"]
 
 
-def test_siblings_of_one_actor_are_encoded_under_different_actors():
+def test_converted_siblings_of_one_actor_get_different_actors():
     found = converted(THREE)
     for body in (encode_record(found), encode_register(found, NO_BALLOT)):
         raw = msgspec.msgpack.decode(body, type=Record)
@@ -108,7 +108,7 @@ def test_lifetimes_and_tombstones_are_kept():
     assert [(member_of(one.actor), one.kind, one.expiry_ms) for one in found.siblings] == [(1, 0, 77), (2, 1, 0)]
 
 
-def test_a_member_that_loses_its_disk_begins_above_its_old_epochs():
+def test_a_member_that_loses_its_disk_starts_above_its_old_epochs():
     minted_ms = 1_577_836_800_000 + (format_1.EPOCH >> 17) * 1000
     assert max(map(epoch_of, [one.actor for one in converted(THREE).siblings])) < first_epoch(minted_ms, 0)
 
@@ -153,7 +153,7 @@ def test_buckets_keep_their_properties(copies, changes):
 
 
 @pytest.mark.parametrize("text", ["AB" * 16, "a text of sixteen bytes", (b"ab" * 16).hex()])
-def test_the_secret_is_kept_and_decides_the_membership_key(text):
+def test_the_conversion_keeps_the_secret_and_derives_the_membership_key_from_it(text):
     (pair,) = of_value(ring_of(secret=decode_secret(text))).secrets
     assert decode_secret(pair.secret) == decode_secret(text)
     assert pair.membership_key != of_value(ring_of()).secrets[0].membership_key

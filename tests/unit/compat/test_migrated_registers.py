@@ -77,7 +77,7 @@ def test_a_migration_that_is_killed_resumes(after_ms):
     assert all(cluster.values(3, key) == [b"new"] for key in KEYS)
 
 
-def test_a_lock_has_one_holder():
+def test_a_lock_has_one_holder_across_the_migration():
     def acquire(node):
         return cluster.client(node).call("SET", "b:lock", node, "NX", "EX", 1_000)
 
@@ -107,7 +107,7 @@ def test_an_undecided_proposal_does_not_replace_a_later_write(holder):
 
 
 @pytest.mark.parametrize(("step", "values"), [(COMMIT, [None, None]), (APPLY, [b"1", b"1"])])
-def test_an_interrupted_transaction_ends_whole(step, values):
+def test_a_transaction_interrupted_by_the_migration_stays_atomic(step, values):
     cluster = TransactionCluster()
     kept = cluster.stop_before(1, step)
     cluster.client(1).send_multi([("INCR", "b:x"), ("INCR", "b:y")])
@@ -119,7 +119,7 @@ def test_an_interrupted_transaction_ends_whole(step, values):
     assert cluster.client(2).call("MGET", "b:x", "b:y") == values
 
 
-def test_promises_for_single_keys_are_deleted():
+def test_the_migration_deletes_the_paxos_promises_of_single_keys():
     cluster, place = stopped(), (Space.META, b"promise key")
     cluster.engines[1].data[place] = b"ballot"
     migrate(cluster)

@@ -59,7 +59,7 @@ def test_the_migrated_ring_never_changes(level, digest):
     assert migrated.id.digest == digest and migrated_ring(migrated) == migrated
 
 
-def test_the_first_ring_of_the_first_level_has_no_field_for_it():
+def test_a_level_1_ring_is_encoded_without_a_level_field():
     """The cluster file must give the bytes that the founders have stored."""
     first = first_ring(of_value(MembershipCluster(1).founding), 1)
     assert list(msgspec.msgpack.decode(first.body)) == ["ring", "buckets", "former", "past", "secrets", "users"]
@@ -78,7 +78,7 @@ def test_a_member_with_an_older_ring_learns_the_newer_one_and_sees_no_fork(level
     assert (metadata.ring.version, metadata.buckets.properties(b"b").ttl) == (version + 1, 0)
 
 
-def test_a_member_that_missed_the_raise_sees_no_fork():
+def test_a_member_that_missed_the_level_raise_sees_no_fork():
     """The others' ring names its old one by the digest from before the migration."""
     cluster = MembershipCluster(level=FEATURE_LEVEL_MIN)
     configure(cluster, b"b", ttl="5")
@@ -136,7 +136,7 @@ def test_a_plan_in_progress_finishes_and_keeps_every_write(regions, stage, level
 
 
 @pytest.mark.parametrize(("level", "stays_filled"), [(1, False), (2, True)])
-def test_a_member_in_one_of_several_regions_of_level_1_is_filled_again(level, stays_filled):
+def test_a_level_1_member_of_a_multi_region_cluster_is_filled_again(level, stays_filled):
     cluster = MembershipCluster(2, regions=("east", "west"))
     stop_at(cluster, level)
     cluster.engines[1].data[Space.META, BOOTSTRAPPED_KEY] = sealed(msgspec.msgpack.encode((0, 1)))
@@ -148,7 +148,7 @@ def test_a_member_in_one_of_several_regions_of_level_1_is_filled_again(level, st
     ("level", "bucket", "traces"),
     [(1, b"locks", Traces()), (2, b"locks", Traces({b"locks": ANY})), (3, b"locks", Traces()), (2, DEFAULTS, None)],
 )
-def test_buckets_that_may_hold_unmarked_transactions_are_noted(level, bucket, traces):
+def test_the_migration_records_buckets_that_may_hold_unmarked_transactions(level, bucket, traces):
     """n3 has stopped before the bucket could have transactions, and gets its records later."""
     cluster = MembershipCluster()
     configure(cluster, bucket, conflicts="none")

@@ -92,7 +92,7 @@ def in_bucket(bucket: str, commands: list[Words]) -> list[Words]:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("ttl", [0, 33])
 @pytest.mark.parametrize("seed", range(18))
-def test_commands_agree_alone_in_a_transaction_and_in_a_script(seed: int, ttl: int) -> None:
+def test_commands_give_the_same_result_alone_in_a_transaction_and_in_a_script(seed: int, ttl: int) -> None:
     random, node, history = Random(seed), Node(ttl), []
     call = node.redis.call
     for _ in range(20):
@@ -192,7 +192,7 @@ async def compare_with_clients(node: Node, redis_socket: socket.socket, random: 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["none", "siblings"])
 @pytest.mark.parametrize("ttl", [0, 33])
-def test_commands_agree_alone_over_http_and_in_python(
+def test_commands_give_the_same_result_over_the_redis_protocol_http_and_python(
     ttl: int, conflicts: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with (

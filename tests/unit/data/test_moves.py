@@ -129,16 +129,14 @@ def test_a_value_moves_between_kinds_of_buckets() -> None:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("store", ["SINTERSTORE b:k b:k b:other", "SDIFFSTORE b:k b:k b:other"])
-def test_a_store_command_that_a_change_of_conflicts_overtakes_can_be_repeated(
-    cluster: RedisCluster, store: str
-) -> None:
+def test_a_store_command_interrupted_by_a_bucket_conversion_can_be_repeated(cluster: RedisCluster, store: str) -> None:
     cluster.call(1, "SADD b:k a b; SADD b:other b")
     refusal = interrupted(cluster, store, REMOVE, "KV.BUCKET b conflicts=none")
     assert str(refusal).startswith("UNAVAILABLE")
     assert [cluster.call(1, line) for line in ("SCARD b:k", store)] == [2, 1]
 
 
-def test_a_move_that_a_change_of_conflicts_overtakes_has_an_unknown_outcome(cluster: RedisCluster) -> None:
+def test_a_move_interrupted_by_a_bucket_conversion_has_an_unknown_outcome(cluster: RedisCluster) -> None:
     cluster.call(1, "SADD b:k a")
     assert str(interrupted(cluster, "SMOVE b:k b:new a", REMOVE_SEEN, "KV.BUCKET b conflicts=none")).startswith(
         "UNKNOWN"

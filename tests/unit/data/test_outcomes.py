@@ -44,7 +44,7 @@ def contents(client: Client) -> list[Any]:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("commands", COMMANDS, ids=lambda commands: commands[0][0])
 @pytest.mark.parametrize("at_leader", [True, False], ids=["at the leader", "optimistic"])
-def test_whichever_request_fails_the_reply_is_true(
+def test_the_reply_reports_the_true_outcome_whichever_request_fails(
     commands: list[tuple[Any, ...]], at_leader: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for healthy in count():

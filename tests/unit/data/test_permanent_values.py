@@ -31,7 +31,9 @@ def client_of(conflicts: str) -> ClusterClient:
         ("KV.PUT b:k 1 TTL 0", -1),
     ],
 )
-def test_a_ttl_that_is_set_later_spares_permanent_values(conflicts: str, writes: str, ttl: int) -> None:
+def test_a_bucket_ttl_that_is_set_later_does_not_apply_to_permanent_values(
+    conflicts: str, writes: str, ttl: int
+) -> None:
     client = client_of(conflicts)
     for line in (*writes.split("; "), "KV.BUCKET b ttl=50", "INCR b:k"):
         client.call(*line.split())
@@ -56,7 +58,7 @@ def test_a_renamed_value_gets_the_ttl_of_its_new_bucket_unless_it_is_permanent(
 @pytest.mark.parametrize(
     ("first", "then"), [("SET b:k 1", "INCR b:k"), ("INCR b:k", "APPEND b:k 1"), ("SADD b:k 1", "SADD b:k 2")]
 )
-def test_persist_counts_for_a_key_of_any_type_that_had_no_lifetime(
+def test_persist_makes_a_key_of_any_type_permanent_even_if_it_had_no_ttl(
     conflicts: str, together: bool, first: str, then: str
 ) -> None:
     client = TransactionCluster().client(1)

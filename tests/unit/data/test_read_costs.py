@@ -220,7 +220,7 @@ def pair() -> list[Stocked]:
     return [Stocked("none", keys) for keys in (SMALL, 10 * SMALL)]
 
 
-def test_every_read_is_checked() -> None:
+def test_the_cost_tests_cover_every_read_command() -> None:
     checked = {line.split()[0].lower() for line in lines(ANY_BUCKET) + lines(WITHOUT_CONFLICTS)}
     assert {one.name for one in ALL_COMMANDS.values() if "readonly" in one.flags} - checked == set(UNCHECKED)
     assert {one.name for one in ROUTES if one.method == "GET" and "/v1/buckets/" in one.path} == set(PATHS)
@@ -239,7 +239,7 @@ def test_redis_reads_in_an_always_writable_bucket_do_not_slow_down_with_unrelate
     check_commands([Stocked("siblings", keys) for keys in (SMALL, 10 * SMALL)], lines(ANY_BUCKET))
 
 
-def test_a_search_that_stops_early_still_passes_the_members_outside_its_area(pair: list[Stocked]) -> None:
+def test_a_geo_search_that_stops_early_still_skips_members_outside_its_area(pair: list[Stocked]) -> None:
     for count in (1, 2, 7, 50):
         search = ["GEOSEARCH", "b:g", "FROMLONLAT", 20, 0, "BYRADIUS", 100, "km"]
         every, some = pair[1].redis.call(*search), pair[1].redis.call(*search, "COUNT", count, "ANY")

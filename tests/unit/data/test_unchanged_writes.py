@@ -16,7 +16,7 @@ BITS = ["SETBIT @ 3 1", "BITFIELD @ SET u4 0 5"]
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
 @pytest.mark.parametrize(("before", "after"), [(100, 100), (0, 100), (100, 0)])
-def test_a_repeated_write_gets_the_buckets_ttl(conflicts: str, before: int, after: int) -> None:
+def test_rewriting_the_same_value_renews_the_buckets_ttl(conflicts: str, before: int, after: int) -> None:
     cluster = RedisCluster(f"conflicts={conflicts} ttl={before}")
     lines = MERGING
     if conflicts == "none":
@@ -69,7 +69,7 @@ def test_a_watch_fails_exactly_if_a_command_has_changed_the_key() -> None:
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_a_known_element_is_added_again_if_the_coordinator_has_missed_a_delete(conflicts: str) -> None:
+def test_adding_an_existing_element_is_written_if_the_coordinator_has_missed_a_delete(conflicts: str) -> None:
     cluster = RedisCluster(f"conflicts={conflicts} strict=true ttl=100")
     cluster.call(cluster.first, "PFADD b:k a b c; wait 50; PING")
     context = cluster.context()
@@ -83,7 +83,7 @@ def test_a_known_element_is_added_again_if_the_coordinator_has_missed_a_delete(c
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_a_known_element_alone_survives_a_concurrent_delete(conflicts: str) -> None:
+def test_only_the_element_that_was_added_again_survives_a_concurrent_delete(conflicts: str) -> None:
     cluster = RedisCluster(f"conflicts={conflicts} ttl=100")
     cluster.call(cluster.first, "PFADD b:k a b c")
     cluster.on_both_sides("DEL b:k", "PFADD b:k a")

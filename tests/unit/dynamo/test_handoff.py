@@ -91,7 +91,7 @@ def test_hints_are_paced_by_the_budget_for_background_work() -> None:
 
 
 @pytest.mark.sources
-def test_no_timer_of_an_ended_pass_disturbs_the_next() -> None:
+def test_a_timer_from_a_finished_handoff_pass_does_not_affect_the_next() -> None:
     cluster = with_hints(8)
     background = cluster.nodes[1].load.background
     answers = [4, 0, 0, 0, 0]
@@ -273,7 +273,7 @@ def test_a_hint_too_large_to_deliver_is_never_stored(monkeypatch: pytest.MonkeyP
     assert cluster.hints() == {}
 
 
-def test_one_iteration_sends_one_slice_and_then_leaves_clients_their_share_of_the_time() -> None:
+def test_handoff_sends_one_slice_per_iteration_and_then_yields_to_clients() -> None:
     cluster = with_hints(4 * SLICE_HINTS)
     cluster.world.run(1_000)
     node, transmit = cluster.nodes[1], cluster.transmit

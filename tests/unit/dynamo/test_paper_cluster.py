@@ -6,7 +6,7 @@ import sys
 from tests.unit.source_tree import ROOT
 
 
-def test_a_cluster_serves_hands_off_and_repairs_without_importing_any_extra():
+def test_the_core_dynamo_modules_serve_hand_off_and_repair_without_the_extensions():
     command = [sys.executable, "-m", "tests.unit.dynamo.paper_cluster"]
     run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
     assert run.returncode == 0, run.stderr

@@ -7,7 +7,7 @@ from quorate.metadata.secrets import ClusterSecret
 from tests.unit.user_examples import hashed
 
 
-def test_a_key_needs_both_the_hash_and_the_membership_key() -> None:
+def test_an_access_key_is_derived_from_both_the_password_hash_and_the_membership_key() -> None:
     cluster, other = ClusterSecret("secret", "aa" * 32), ClusterSecret("secret", "bb" * 32)
     first, second = hashed(salt=1), hashed(salt=2)
     keys = [access_key(first, cluster), access_key(first, other), access_key(second, cluster)]

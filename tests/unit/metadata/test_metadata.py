@@ -155,7 +155,7 @@ def test_each_distinct_quorum_of_the_buckets_is_listed_once() -> None:
     }
 
 
-def test_readers_use_the_quorums_of_their_side_and_all_other_current_settings() -> None:
+def test_readers_use_the_quorums_of_the_serving_replicas_and_all_other_current_settings() -> None:
     table, former = BucketTable(buckets={b"a": BucketSettings(n=1, ttl=9)}), BucketTable(2, BucketSettings(r=1))
     old = ClusterMetadata(joining(), table, former).read_table()
     assert (old.properties(b"a").n, old.properties(b"a").r, old.properties(b"a").ttl) == (2, 1, 9)

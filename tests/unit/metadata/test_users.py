@@ -119,7 +119,7 @@ def test_no_document_contains_a_password_hash() -> None:
     assert without_passwords({"shop": SHOP})["shop"].passwords == []
 
 
-def test_a_person_cannot_choose_a_short_password() -> None:
+def test_a_short_password_is_refused() -> None:
     check_password("x" * 12)
     with pytest.raises(CallerError, match="at least 12"):
         check_password("x" * 11)

@@ -104,7 +104,7 @@ def test_on_one_host_replicas_lie_on_different_workers() -> None:
     assert all(len(set(lists.replicas(partition, 3))) == 3 for partition in range(16))
 
 
-def test_a_host_joins_leaves_and_is_replaced_with_all_its_workers_by_one_plan() -> None:
+def test_one_plan_adds_removes_or_replaces_a_host_with_all_its_workers() -> None:
     ring = staged(create_ring("c" * 32, workers_of(3, 2), 128))
     first = start(ring, plan_join(ring, [worker(7, "n4", 1), worker(8, "n4", 2)], [DEFAULT]))
     assert first.transition is not None and first.transition.joining == [7, 8]

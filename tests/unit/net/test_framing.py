@@ -37,7 +37,7 @@ def read_all(reader: FrameReader, chunk: bytes) -> list[tuple[float, bytes]]:
 # Framing.
 
 
-def test_a_frame_is_length_time_and_body() -> None:
+def test_a_frame_consists_of_length_time_and_body() -> None:
     assert frame(b"abc", 1.5) == b"\x00\x00\x00\x0b" + struct.pack(">d", 1.5) + b"abc"
     assert read_all(FrameReader(100), frame(b"abc", 1.5)) == [(1.5, b"abc")]
 
@@ -48,7 +48,7 @@ def test_a_frame_is_length_time_and_body() -> None:
     st.lists(st.sampled_from([1, 3, 11, 12, 13, 64]), min_size=1, max_size=9),
     st.integers(20, 300),
 )
-def test_frames_do_not_depend_on_how_the_stream_is_cut(sizes: list[int], cuts: list[int], factor: int) -> None:
+def test_frames_are_parsed_the_same_however_the_stream_is_split(sizes: list[int], cuts: list[int], factor: int) -> None:
     bodies = [bytes([index + 1]) * size for index, size in enumerate(sizes)]
     stream = b"".join(frame(body, float(index)) for index, body in enumerate(bodies))
     ends = _frame_ends(bodies)
@@ -109,7 +109,7 @@ def test_frames_before_a_bad_one_are_delivered() -> None:
     assert got == [b"good"]
 
 
-def test_a_kept_body_does_not_block_the_stream() -> None:
+def test_holding_on_to_a_frame_body_does_not_block_the_stream() -> None:
     """A logged traceback may keep a view of a buffer alive; the buffer must not be resized then."""
     reader, kept = FrameReader(MIB), []
     stream = frame(b"a" * 20_000) + frame(b"b" * 20_000) + frame(b"c" * 20_000)
@@ -119,7 +119,7 @@ def test_a_kept_body_does_not_block_the_stream() -> None:
 
 
 @pytest.mark.extended
-def test_a_trickle_of_single_bytes_is_held_once() -> None:
+def test_a_frame_that_arrives_byte_by_byte_is_buffered_once() -> None:
     body = b"x" * (8 * KIB)
     stream = frame(body)
     reader = FrameReader(MIB)
@@ -171,7 +171,7 @@ def test_a_drifting_clock_does_not_age_frames() -> None:
 
 @examples(25)
 @given(st.lists(st.tuples(st.floats(0, 1000), st.floats(0, 5000)), min_size=1, max_size=30))
-def test_the_age_equals_its_definition(steps: list[tuple[float, float]]) -> None:
+def test_the_computed_frame_age_matches_a_reference_model(steps: list[tuple[float, float]]) -> None:
     """Brute force: the smallest of all differences so far, each risen by the drift since it was seen."""
     age, now_ms, seen = FrameAge(), 0.0, []
     for pause_ms, sent_ms in steps:
@@ -214,7 +214,7 @@ messages = st.one_of(
 
 @examples(25)
 @given(st.lists(messages, max_size=5))
-def test_messages_survive_the_wire(batch: list[PeerMessage]) -> None:
+def test_messages_round_trip_through_the_wire_format(batch: list[PeerMessage]) -> None:
     body = encode_messages(batch)
     assert CODEC.decode(body) == batch
     assert CODEC.decode(memoryview(body)) == batch
@@ -227,7 +227,7 @@ def test_a_message_is_never_larger_than_its_estimate(message: PeerMessage) -> No
     assert size <= CODEC.weigh(message) <= size + LIGHT_BYTES
 
 
-def test_a_ping_is_an_empty_list() -> None:
+def test_a_ping_is_encoded_as_an_empty_message_list() -> None:
     assert CODEC.decode(PING) == []
 
 

@@ -44,7 +44,7 @@ def test_two_members_identify_each_other() -> None:
     assert not any(SECRET in body for body in wire)
 
 
-def test_the_acceptor_knows_its_peer_before_the_dialer_does() -> None:
+def test_the_accepting_side_identifies_its_peer_before_the_dialling_side_does() -> None:
     """The dialer must not send before the Welcome: the acceptor may still refuse its proof."""
     ours, theirs = dialer(), acceptor()
     hello = theirs.receive(ours.start() or b"")
@@ -104,7 +104,7 @@ def test_a_node_without_the_secret_is_not_told_about_removals() -> None:
     assert error.code == told.code == RefusalCode.WRONG_SECRET and not told.proven
 
 
-def test_an_unproven_removal_is_ignored() -> None:
+def test_a_removal_notice_without_proof_is_ignored() -> None:
     """Anyone at a member's address can announce a removal. The node believes it only with a valid HMAC."""
 
     for mac in (b"", b"\0" * 32):
@@ -118,7 +118,7 @@ def test_an_unproven_removal_is_ignored() -> None:
             assert told.value.code == RefusalCode.REMOVED and not told.value.proven
 
 
-def test_a_proven_removal_is_only_good_for_its_own_handshake() -> None:
+def test_a_removal_proof_is_valid_only_in_its_own_handshake() -> None:
     proofs = []
     for seed in (9, 10):
         theirs, ours = acceptor(members=REMAINING, departed=DEPARTED, seed=seed), dialer()
@@ -148,14 +148,14 @@ def test_a_removed_member_that_answers_at_the_address_of_another_is_refused_by_t
 # Members of newer rings.
 
 
-def test_a_number_above_all_known_ones_is_a_member_of_a_newer_ring() -> None:
+def test_a_member_number_above_all_known_ones_is_assumed_to_come_from_a_newer_ring() -> None:
     theirs = acceptor(departed=[Departed(4, member_id(4))])
     exchange(dialer(identity=make_identity(5)), theirs)
     assert theirs.peer is not None and (theirs.peer.number, theirs.peer.id) == (5, member_id(5))
 
 
 @pytest.mark.parametrize("number", [-1, 4])
-def test_an_unused_number_below_existing_ones_is_unknown(number: int) -> None:
+def test_an_unused_member_number_below_existing_ones_is_refused_as_unknown(number: int) -> None:
     departed = [Departed(5, member_id(5))]
     who, error, _ = refusal(
         dialer(identity=msgspec.structs.replace(make_identity(7), number=number)), acceptor(departed=departed)
@@ -163,7 +163,7 @@ def test_an_unused_number_below_existing_ones_is_unknown(number: int) -> None:
     assert who == "acceptor" and error.code == RefusalCode.UNKNOWN_MEMBER
 
 
-def test_a_number_above_all_but_our_own_is_unknown() -> None:
+def test_a_member_number_below_the_nodes_own_but_above_all_others_is_refused_as_unknown() -> None:
     others = {2: MEMBERS[2], 3: MEMBERS[3]}
     ours = dialer(expected=9, identity=make_identity(8))
     who, error, _ = refusal(ours, acceptor(identity=make_identity(9), members=others))
@@ -183,7 +183,7 @@ def test_a_member_under_another_id_is_refused() -> None:
     assert "ab" * 16 in error.reason and member_id(2) in error.reason
 
 
-def test_our_own_number_under_another_id_is_refused() -> None:
+def test_a_peer_with_this_nodes_number_and_another_id_is_refused() -> None:
     impostor = msgspec.structs.replace(make_identity(1), id="ab" * 16)
     others = {2: MEMBERS[2], 3: MEMBERS[3]}
     for members in (MEMBERS, others):
@@ -272,7 +272,7 @@ def test_versions_too_far_apart_are_refused() -> None:
         (CANDIDATE, (1, 10), False, True),
     ],
 )
-def test_a_peer_below_the_lowest_level_is_refused_unless_it_can_only_have_missed_the_raise(
+def test_a_peer_below_the_lowest_level_is_refused_unless_it_merely_missed_the_last_raise(
     number: int, levels: tuple[int, int], admits_lower_levels: bool, admitted: bool
 ) -> None:
     """A member announces its ring's feature level as its lowest. A candidate has no ring."""
@@ -298,7 +298,7 @@ def test_a_hello_of_a_later_version_may_have_more_fields() -> None:
 
 @examples(40)
 @given(st.integers(0, 3), st.data())
-def test_any_change_in_flight_keeps_both_from_finishing(step: int, data: st.DataObject) -> None:
+def test_tampering_with_a_handshake_makes_both_sides_fail(step: int, data: st.DataObject) -> None:
     """Whichever frame is altered, the side that would have finished on it, or on what follows, does not."""
     ours, theirs = dialer(), acceptor()
     sides, body = (theirs, ours), ours.start()
@@ -324,7 +324,7 @@ def test_a_recorded_handshake_cannot_be_replayed() -> None:
         later.receive(wire[2])
 
 
-def test_a_proof_cannot_be_reflected() -> None:
+def test_a_handshake_proof_cannot_be_reflected_back_to_its_sender() -> None:
     """An attacker without the secret echoes to the dialer what the dialer itself has sent."""
     ours = dialer()
     hello = msgspec.msgpack.decode(acceptor().receive(ours.start() or b"") or b"", type=Hello)
@@ -348,7 +348,7 @@ def test_a_proof_cannot_be_relayed_to_a_third_member() -> None:
         ours.receive(answer or b"")
 
 
-def test_both_identities_and_nonces_are_under_the_proof() -> None:
+def test_the_handshake_proof_covers_both_identities_and_nonces() -> None:
     """With the same secret, a different nonce or identity on either side gives a different proof."""
 
     def proof(first: Handshake, second: Handshake) -> bytes:
@@ -372,7 +372,7 @@ def test_both_identities_and_nonces_are_under_the_proof() -> None:
 @pytest.mark.parametrize(
     "body", [encode(Proof(b"x")), encode(Welcome(b"x")), b"", b"\xc1", encode([9, 1]), encode(None), b"\x91" * 3000]
 )
-def test_nothing_but_a_hello_comes_first(body: bytes) -> None:
+def test_the_first_handshake_message_must_be_a_hello(body: bytes) -> None:
     for side in (dialer(), acceptor()):
         with pytest.raises(HandshakeRefused) as error:
             side.receive(body)
@@ -394,13 +394,13 @@ def test_a_welcome_does_not_replace_the_proof() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, NONCE_BYTES - 1, NONCE_BYTES + 1])
-def test_a_nonce_has_one_length(size: int) -> None:
+def test_a_nonce_of_the_wrong_length_is_refused(size: int) -> None:
     hello = msgspec.msgpack.decode(dialer().start() or b"", type=Hello)
     with pytest.raises(HandshakeRefused, match="not a Quorate node"):
         acceptor().receive(encode(msgspec.structs.replace(hello, nonce=b"n" * size)))
 
 
-def test_a_strangers_name_cannot_harm_the_log() -> None:
+def test_an_unauthenticated_peers_name_is_sanitised_in_the_log() -> None:
     hostile = msgspec.structs.replace(make_identity(2), name="\x1b[2J\n" * 300, id="x\r\n" * 300)
     _, error, told = refusal(dialer(identity=hostile), acceptor())
     for text in (error.reason, told.reason):

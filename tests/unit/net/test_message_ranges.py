@@ -73,12 +73,12 @@ def unbounded(kind: inspect.Type, where: str) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("kind", [CODEC.union, Record, Context, Greeting, MemberState, ClusterMetadata])
-def test_every_field_has_a_range(kind: Any) -> None:
+def test_every_message_field_declares_a_valid_range(kind: Any) -> None:
     found = dict.fromkeys(unbounded(inspect.type_info(kind), "it"))
     assert [place for place in found if place not in LIMITED_BY_THE_FRAME] == []
 
 
-def test_a_field_without_a_range_is_found() -> None:
+def test_a_message_field_without_a_range_is_detected() -> None:
     class Bad(msgspec.Struct):
         number: int
         texts: list[str]

@@ -10,7 +10,7 @@ from tests.unit.small_cluster import SmallCluster
 
 
 @pytest.mark.slow
-def test_a_new_node_relieves_members_whose_disks_are_full() -> None:
+def test_a_new_node_takes_data_from_members_whose_disks_are_full() -> None:
     cluster = joining()
     fill_disks(cluster, 1, 2, 3)
     before = {number: len(cluster.held(number)) for number in (1, 2, 3)}

@@ -216,7 +216,7 @@ def test_a_retry_after_a_restart_leaves_the_record_unchanged() -> None:
     assert cluster.bodies(b"k") == before
 
 
-def test_a_put_with_the_context_of_a_retried_one_replaces_what_every_attempt_wrote() -> None:
+def test_a_put_with_the_context_of_a_retried_put_replaces_all_its_attempts() -> None:
     """A retried write must not conflict with its own first attempt."""
     cluster = SmallCluster()
     for one, other in ((1, 2), (1, 3), (2, 3)):
@@ -409,7 +409,7 @@ def test_a_listing_honours_its_prefix_and_refuses_a_bad_cursor() -> None:
     assert result.kind == "caller"
 
 
-def test_expired_requests_are_dropped_not_done() -> None:
+def test_expired_requests_are_dropped_and_reported_as_not_done() -> None:
     cluster = SmallCluster()
     node = cluster.nodes[1]
     cluster.put(1, b"k", b"v", w=3)
@@ -429,7 +429,7 @@ def test_excess_requests_are_shed_immediately() -> None:
     assert result.retry_after_ms > 0
 
 
-def test_forty_blind_writers_meet_the_sibling_cap_with_a_clear_error() -> None:
+def test_forty_writers_without_contexts_hit_the_sibling_limit_with_a_clear_error() -> None:
     """Siblings are capped towards clients."""
     cluster = SmallCluster()
     results = [cluster.put(1, b"k", b"%d" % index, EMPTY_CONTEXT) for index in range(101)]
@@ -455,7 +455,7 @@ def test_a_merely_suspected_peer_is_not_listed_as_missing() -> None:
 @pytest.mark.sources
 def test_running_expired_requests_is_caught() -> None:
     with caught("expired-requests-are-done"):
-        test_expired_requests_are_dropped_not_done()
+        test_expired_requests_are_dropped_and_reported_as_not_done()
 
 
 @pytest.mark.sources

@@ -86,7 +86,7 @@ def test_answered_requests_that_wait_for_stragglers_do_not_count_as_load() -> No
 
 
 @pytest.mark.extended
-def test_every_way_a_request_ends_is_counted_once() -> None:
+def test_each_request_is_counted_once_however_it_ends() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     for step in range(6):

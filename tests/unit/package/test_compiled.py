@@ -52,7 +52,7 @@ def test_modules_with_the_same_last_name_start_from_different_extensions() -> No
     assert len(symbols) == len(MODULES)
 
 
-def test_every_constant_that_a_compiled_module_copies_counts_as_its_source() -> None:
+def test_a_build_is_outdated_by_changes_to_any_constant_that_it_inlines() -> None:
     """mypyc writes the value of an imported `Final` constant into the machine code. After a change of the constant
     alone, the old value would go on running."""
     copied = set()
@@ -89,25 +89,25 @@ def package(tmp_path: Path) -> Package:
     return Package(tmp_path)
 
 
-def test_without_a_build_the_sources_run(package: Package) -> None:
+def test_the_plain_sources_run_if_there_is_no_compiled_build(package: Package) -> None:
     assert package.ask().stdout.splitlines() == ["pure Python: not compiled", str(package.path / "one.py")]
 
 
-def test_a_build_of_the_sources_is_loaded(package: Package) -> None:
+def test_an_up_to_date_compiled_build_is_loaded(package: Package) -> None:
     package.build()
     done = package.ask()
     assert done.stdout.splitlines()[0] == "compiled"
     assert "ImportError" in done.stderr and EXTENSION in done.stderr, "it is no extension, and was loaded as one"
 
 
-def test_the_sources_run_on_request(package: Package) -> None:
+def test_the_plain_sources_can_be_selected_by_a_variable(package: Package) -> None:
     package.build()
     done = package.ask(QUORATE_PURE="1")
     assert done.stdout.splitlines() == ["pure Python: QUORATE_PURE=1", str(package.path / "one.py")]
 
 
 @pytest.mark.parametrize("changed", ["quorate/one.py", _compiled.HEADER, _compiled.CONSTANTS[-1]])
-def test_a_changed_source_runs_as_it_is_now(package: Package, changed: str) -> None:
+def test_a_changed_source_runs_instead_of_its_outdated_build(package: Package, changed: str) -> None:
     package.build()
     (package.path.parent / changed).write_text("# changed\n")
     done = package.ask()

@@ -30,16 +30,18 @@ def sync_with_failing_flush(code: int, folder: Path, monkeypatch: pytest.MonkeyP
     return calls
 
 
-def test_a_failed_flush_of_the_drive_fails_the_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_drive_cache_flush_fails_the_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(OSError, match=os.strerror(errno.EIO)):
         sync_with_failing_flush(errno.EIO, tmp_path, monkeypatch)
 
 
-def test_a_file_system_without_that_flush_gets_an_fsync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_file_system_without_full_sync_support_falls_back_to_fsync(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert sync_with_failing_flush(errno.ENOTSUP, tmp_path, monkeypatch) == ["fsync", "flush"]
 
 
-def test_contents_pass_through_pipes() -> None:
+def test_in_memory_file_contents_can_be_passed_through_pipes() -> None:
     seen: list[tuple[bool, bytes]] = []
     pass_as_files([b"a", b"b"], lambda *paths: seen.extend((Path(p).is_fifo(), Path(p).read_bytes()) for p in paths))
     assert seen == [(True, b"a"), (True, b"b")]

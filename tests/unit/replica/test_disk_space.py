@@ -26,7 +26,7 @@ NEARLY_FULL = Room(GIB, 500 * MIB, 400 * MIB)
         (Room(1000 * GIB, 25 * GIB, 2 * GIB), "deletes"),
     ],
 )
-def test_the_reserve_follows_the_store_and_not_the_disk(room: Room, takes: str) -> None:
+def test_the_disk_reserve_depends_on_the_stores_size_not_the_disks(room: Room, takes: str) -> None:
     read_only_mode = ReadOnlyMode()
     assert (keep_reserve(read_only_mode, room, 0.02) > 0) == (takes == "all")
     assert ("nothing" if read_only_mode.reason else "deletes" if read_only_mode.no_growth else "all") == takes
@@ -36,7 +36,7 @@ def test_the_reserve_follows_the_store_and_not_the_disk(room: Room, takes: str) 
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-def test_full_nodes_refuse_only_what_adds_data(conflicts: str) -> None:
+def test_nodes_with_full_disks_refuse_only_writes_that_add_data(conflicts: str) -> None:
     clients = Clients(3, BucketProperties(conflicts=conflicts, strict=conflicts == "none"))
     client, nodes = clients.client(), clients.cluster.nodes
     keep_reserve(nodes[1].read_only_mode, NEARLY_FULL, 0.02)
@@ -56,7 +56,7 @@ def test_full_nodes_refuse_only_what_adds_data(conflicts: str) -> None:
 
 @pytest.mark.parametrize("pop", [("LPOP", "queue"), ("BLPOP", "queue", 0)])
 @pytest.mark.parametrize("after_ms", [1, 2, 3])
-def test_full_nodes_take_back_an_element_whose_client_has_left(pop: tuple, after_ms: int) -> None:
+def test_nodes_with_full_disks_put_back_an_element_whose_client_has_left(pop: tuple, after_ms: int) -> None:
     clients = Clients(3)
     client, leaving = clients.client(), clients.client()
     client.call("RPUSH", "queue", "a", "b")
@@ -71,7 +71,7 @@ def test_full_nodes_take_back_an_element_whose_client_has_left(pop: tuple, after
 
 
 @pytest.mark.parametrize("full", [1, 2, 3])
-def test_a_store_into_its_source_works_beside_one_full_node(full: int) -> None:
+def test_a_store_command_into_its_own_source_works_while_one_nodes_disk_is_full(full: int) -> None:
     clients = Clients(3, BucketProperties())
     client = clients.client()
     assert client.together(("SADD", "all", "a"), ("SADD", "more", "b")) == [1, 1]

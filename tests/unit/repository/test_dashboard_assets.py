@@ -29,7 +29,7 @@ def text_of(name: str) -> str:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_text_can_never_become_markup_and_nothing_comes_from_elsewhere(name: str) -> None:
+def test_dashboard_scripts_never_insert_text_as_markup_or_load_external_resources(name: str) -> None:
     text = text_of(name).removeprefix("/*! https://github.com/leeoniya/uPlot")
     for word in FORBIDDEN:
         assert word not in text, word
@@ -46,7 +46,7 @@ def test_the_scripts_pass_the_formatter_and_the_linter() -> None:
     assert done.returncode == 0, f"{done.stdout}{done.stderr}Run `make format`."
 
 
-def test_all_that_is_named_is_there() -> None:
+def test_every_file_that_the_dashboard_references_exists() -> None:
     page = text_of("index.html")
     named = set(re.findall(r'(?:src|href)="([^"#]+)"', page))
     for name in NAMES:
@@ -70,14 +70,14 @@ def test_every_field_has_a_label() -> None:
 
 
 @pytest.mark.parametrize(("name", "values"), [("conflicts", Conflicts), ("durability", Durability)])
-def test_the_form_of_a_bucket_offers_every_value(name: str, values: object) -> None:
+def test_the_bucket_form_offers_every_property_value(name: str, values: object) -> None:
     """A browser selects the first choice in place of one that is missing, and the form would save that."""
     choices = re.search(name + r': \["\w+", (\[.*?\])\]', text_of("buckets.js"))
     assert choices is not None
     assert tuple(json.loads(choices[1])) == get_args(values)
 
 
-def test_a_file_is_served_with_a_policy_that_lets_nothing_else_run() -> None:
+def test_dashboard_files_are_served_with_a_strict_content_security_policy() -> None:
     async def story(http: Session) -> None:
         for name, asset in ASSETS.items():
             reply = await http.get(f"/ui/{name}")
@@ -98,7 +98,7 @@ def test_a_file_is_served_with_a_policy_that_lets_nothing_else_run() -> None:
     "path",
     ["/ui/none.js", "/ui/..", "/ui/%2e%2e%2fassets.py", "/ui/../assets.py", "/ui/__init__.py", "/ui/%00", "/ui/%ff"],
 )
-def test_nothing_else_is_served(path: str) -> None:
+def test_files_outside_the_dashboard_are_not_served(path: str) -> None:
     async def story(http: Session) -> None:
         assert (await http.get(path)).status in (400, 404)
 
@@ -106,7 +106,7 @@ def test_nothing_else_is_served(path: str) -> None:
 
 
 @pytest.mark.parametrize("path", ["/", "/ui"])
-def test_people_find_the_page(path: str) -> None:
+def test_common_urls_lead_to_the_dashboard(path: str) -> None:
     async def story(http: Session) -> None:
         reply = await http.get(path)
         assert (reply.status, reply.headers["Location"]) == (308, "/ui/")
@@ -114,7 +114,7 @@ def test_people_find_the_page(path: str) -> None:
     run(story, assets=ASSETS)
 
 
-def test_the_page_is_behind_the_password_and_the_name_like_everything_else() -> None:
+def test_the_dashboard_requires_the_password_and_a_known_host_name() -> None:
     async def story(http: Session) -> None:
         assert (await http.get("/ui/")).status == 401
         assert (await http.get("/ui/", Host="elsewhere.example")).status == 421

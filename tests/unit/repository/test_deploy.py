@@ -56,7 +56,9 @@ def by_install_page() -> list[str]:
 
 
 @pytest.mark.parametrize("started", [by_systemd, by_compose, by_kubernetes, by_install_page])
-def test_a_node_accepts_how_it_is_started(started: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_accepts_the_start_command_of_each_deployment_file(
+    started: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     configuration = configured(started(), monkeypatch)
     assert configuration.data == "/var/lib/quorate"
     assert configuration.secret and configuration.password
@@ -67,7 +69,7 @@ def test_a_node_accepts_how_it_is_started(started: Any, monkeypatch: pytest.Monk
         assert len(configuration.peers) == 3
 
 
-def test_services_allow_the_open_files_that_a_node_wants() -> None:
+def test_service_files_allow_as_many_open_files_as_a_node_needs() -> None:
     limits = [service["ulimits"]["nofile"] for service in yaml.safe_load(COMPOSE.read_text())["services"].values()]
     assert min(*limits, int(unit_setting("LimitNOFILE"))) >= FILES_WANTED
 
@@ -83,7 +85,7 @@ def test_systemd_accepts_the_units(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("node", "hosts"), [("", ["h1", "127.0.0.1", "192.0.2.1", "2001:db8::1"]), ("h2:7401", ["h2"])]
 )
-def test_the_timer_backs_up_through_any_address_of_its_host(node: str, hosts: list[str]) -> None:
+def test_the_backup_timer_works_through_any_address_of_its_host(node: str, hosts: list[str]) -> None:
     unit = (DEPLOY / "quorate-backup.service").read_text().replace("\\\n", " ")
     settings = dict(re.findall(r"^(\w+)=(.*)$", unit, re.MULTILINE))
     variables = dict(one.split("=") for one in settings["Environment"].split())

@@ -132,14 +132,14 @@ def _names_of_sets(tree: ast.Module) -> Iterator[str]:
                 yield ast.unparse(target)
 
 
-def test_nodes_import_only_pure_modules() -> None:
+def test_node_code_imports_only_modules_without_side_effects() -> None:
     files = [file for file in source_files("src/quorate") if file.layer in PURE_LAYERS]
     assert {file.layer for file in files} == PURE_LAYERS.keys()
     assert [breach for file in files for breach in impure_imports(file)] == []
 
 
 @pytest.mark.extended
-def test_nodes_behave_the_same_in_every_run() -> None:
+def test_node_code_has_no_nondeterministic_iteration_order() -> None:
     files = [file for file in source_files("src/quorate") if file.layer in PURE_LAYERS]
     assert [breach for file in files for breach in order_breaches(file)] == []
 

@@ -20,7 +20,7 @@ def descendants(kind):
 
 
 @pytest.mark.extended
-def test_no_class_has_more_than_two_ancestors_of_ours():
+def test_no_class_has_more_than_two_ancestors_from_this_project():
     for file in source_files("src"):
         name = file.path.removeprefix("src/").removesuffix(".py").removesuffix("/__init__").replace("/", ".")
         if not name.endswith("__main__"):

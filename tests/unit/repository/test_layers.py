@@ -20,7 +20,7 @@ def module_of(name: str) -> str:
     return name if (ROOT / "src" / f"{name.replace('.', '/')}.py").exists() else name.rpartition(".")[0]
 
 
-def test_every_import_points_down() -> None:
+def test_modules_import_only_from_lower_layers() -> None:
     command = [Path(sys.executable).with_name("lint-imports"), "--no-cache"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -40,7 +40,7 @@ def locked(name: str) -> dict[str, list[str]]:
 
 
 @pytest.mark.parametrize("name", WANTED)
-def test_a_lock_file_has_what_pyproject_asks_for(name: str) -> None:
+def test_each_lock_file_satisfies_pyproject(name: str) -> None:
     versions = locked(name)
     for requirement in map(Requirement, WANTED[name]):
         if requirement.name != PROJECT["name"]:
@@ -61,7 +61,7 @@ def test_a_lock_file_has_what_its_packages_need(name: str) -> None:
                 assert canonicalize_name(requirement.name) in versions, f"{package} needs {requirement}; {UPDATE}"
 
 
-def test_applications_may_choose_their_own_versions() -> None:
+def test_runtime_dependencies_are_not_pinned_for_applications() -> None:
     requirements = [Requirement(text) for text in PROJECT["dependencies"]]
     without_range = [one.name for one in requirements if ">=" not in {part.operator for part in one.specifier}]
     assert without_range == ["rocksdict"], "pin only what the stored format depends on, and give the rest a lower bound"

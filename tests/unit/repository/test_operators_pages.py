@@ -48,7 +48,7 @@ def test_the_configurations_shown_are_accepted(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("path", [ALERTS, *OPERATE.glob("*.md")], ids=lambda path: path.name)
-def test_metrics_that_are_named_exist(path: Path) -> None:
+def test_every_metric_that_the_manual_names_exists(path: Path) -> None:
     processes = CollectorRegistry()
     ProcessCollector(registry=processes)
     known = {series.name for series in SERIES} | set(

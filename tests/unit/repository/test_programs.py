@@ -26,13 +26,13 @@ def outcome(*programs: str) -> str:
 
 
 @pytest.mark.parametrize("program", PACKAGES)
-def test_a_missing_program_fails_only_in_ci(program: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_external_program_fails_a_test_only_in_ci(program: str, monkeypatch: pytest.MonkeyPatch) -> None:
     assert outcome("etcd", program) == "Failed"
     monkeypatch.delenv("CI")
     assert outcome(program) == "Skipped"
 
 
-def test_a_program_that_ci_does_not_install_is_skipped_there_too() -> None:
+def test_tests_that_need_a_program_that_ci_does_not_install_are_skipped_in_ci() -> None:
     assert outcome("etcd") == "Skipped"
 
 

@@ -27,7 +27,7 @@ def test_the_described_commands_exist() -> None:
         ("KV.RANGE", queries._RANGE_OPTIONS),
     ],
 )
-def test_the_syntax_has_every_option(name: str, options: dict[bytes, object]) -> None:
+def test_the_documented_command_syntax_lists_every_option(name: str, options: dict[bytes, object]) -> None:
     arguments, _ = SYNTAX[name]
     assert {option.encode() for option in re.findall(r"\[([A-Z]+)", arguments)} == set(options)
 

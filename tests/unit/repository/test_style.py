@@ -86,7 +86,7 @@ def _banned(file: SourceFile, name: str, arguments: str) -> bool:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("folder", ["src", "tests"])
-def test_every_file_keeps_the_style(folder: str) -> None:
+def test_every_file_follows_the_style_rules(folder: str) -> None:
     files = source_files(folder)
     assert len(files) > 20, "the files were found"
     assert [breach for file in files for breach in style_breaches(file)] == []
@@ -96,7 +96,7 @@ def test_unit_tests_are_in_the_folder_of_their_subject() -> None:
     assert not list((ROOT / "tests" / "unit").glob("test_*.py"))
 
 
-def test_the_ratchet_has_no_slack() -> None:
+def test_the_list_of_style_exemptions_has_no_unused_entry() -> None:
     files = {file.path: file for file in source_files("src") + source_files("tests")}
     for entry in LONG_FUNCTIONS:
         path, _, function = entry.partition("::")
@@ -119,11 +119,11 @@ def test_the_ratchet_has_no_slack() -> None:
         ("tests/unit/x.py", '"""P."""\nasync def f():\n    await asyncio.sleep(1)\n'),
     ],
 )
-def test_a_breach_is_seen(path: str, text: str) -> None:
+def test_a_style_violation_is_detected(path: str, text: str) -> None:
     assert len(style_breaches(SourceFile(path, text))) == 1
 
 
-def test_the_bounds_themselves_are_allowed() -> None:
+def test_code_exactly_at_the_style_limits_is_allowed() -> None:
     function = '"""P."""\ndef f():\n    """Some\n    words."""\n' + "    x = 1\n" * (FUNCTION_LINES_MAX - 1)
     turn = '"""P."""\nasync def f():\n    await asyncio.sleep(0)\n'
     for text in (function, turn, ""):

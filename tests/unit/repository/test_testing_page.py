@@ -11,7 +11,7 @@ from quorate_testing.sim.mutants.registry import mutants
 PAGES = [Path(__file__).parents[3] / "docs" / "internals" / name for name in ("simulator.md", "workloads.md")]
 
 
-def test_every_check_that_finds_a_planted_bug_has_a_row() -> None:
+def test_the_testing_page_lists_every_check_that_finds_a_planted_bug() -> None:
     text = "".join(page.read_text(encoding="utf-8") for page in PAGES)
     first_cells = re.findall(r"^\| ([\w, -]+) \|", text, re.MULTILINE)
     explained = {name for cell in first_cells for name in cell.split(", ")}

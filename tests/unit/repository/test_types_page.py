@@ -93,7 +93,7 @@ def test_every_row_of_the_table_matches_the_cluster(row: list[str], smaller_side
 @pytest.mark.parametrize(
     ("removal", "left"), [("SREM milk fresh", "hash"), ("DEL milk", "none"), ("SET milk 1", "string")]
 )
-def test_the_earlier_of_two_types_is_hidden(removal: str, left: str) -> None:
+def test_of_two_concurrent_types_the_earlier_one_is_hidden(removal: str, left: str) -> None:
     partitioned = Partitioned("milk")
     first, second = partitioned.sides
     partitioned.part()

@@ -40,7 +40,7 @@ def test_workers_share_the_default_budget_of_their_host(tmp_path: Path) -> None:
     assert sum(cache_bytes(GIB, 64 * GIB, workers)) == GIB
 
 
-def test_the_memory_is_the_control_groups_limit_and_at_most_the_machines(tmp_path: Path) -> None:
+def test_available_memory_is_the_cgroup_limit_capped_by_the_machines_memory(tmp_path: Path) -> None:
     machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     tight, loose, none = tmp_path / "tight", tmp_path / "loose", tmp_path / "none"
     tight.write_text("1048576\n")
@@ -62,7 +62,7 @@ def test_the_memory_is_the_control_groups_limit_and_at_most_the_machines(tmp_pat
         ("unreadable", "memory.max"),
     ],
 )
-def test_the_limit_of_the_own_group_or_one_above_counts(tmp_path: Path, line: str, file: str) -> None:
+def test_the_memory_limit_of_the_own_cgroup_or_of_a_parent_applies(tmp_path: Path, line: str, file: str) -> None:
     (tmp_path / "own").write_text(f"7:pids:/other\n{line}\n")
     (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
     (tmp_path / file).write_text("1048576\n")

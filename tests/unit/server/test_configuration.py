@@ -57,12 +57,12 @@ def test_flags_override_the_file(tmp_path: Path) -> None:
         ("insecure = True\n", "lower case"),
     ],
 )
-def test_mistakes_are_named(tmp_path: Path, text: str, message: str) -> None:
+def test_configuration_mistakes_are_named_in_the_error(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(StartupError, match=message):
         load_configuration(write(tmp_path / "n.toml", text), {})
 
 
-def test_a_choice_may_be_in_capitals(tmp_path: Path) -> None:
+def test_choice_values_are_case_insensitive(tmp_path: Path) -> None:
     found = load_configuration(write(tmp_path / "n.toml", "log_level = 'INFO'\nengine = 'RocksDB'"), {})
     assert (found.log_level, found.engine) == ("info", "rocksdb")
 
@@ -105,7 +105,7 @@ def test_addresses_are_parsed() -> None:
     assert not is_loopback("0.0.0.0") and not is_loopback("10.0.0.1") and not is_loopback("example.org")
 
 
-def test_others_can_reach_a_listener_only_with_authentication() -> None:
+def test_a_non_loopback_listener_requires_authentication() -> None:
     open_listen = {"client": "0.0.0.0:7401", "peer": "127.0.0.1:7601"}
     with pytest.raises(StartupError, match=r"client 0.0.0.0:7401 without a password and a cluster secret"):
         check_exposure(open_listen, "", b"", False)
@@ -130,7 +130,7 @@ def test_secrets_are_hexadecimal_or_text() -> None:
 
 
 @pytest.mark.parametrize("command", [start_command, up_command])
-def test_the_password_of_an_application_does_not_become_that_of_the_cluster(
+def test_an_applications_password_variable_does_not_set_the_clusters_password(
     command: click.Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("QUORATE_USER", "shop")

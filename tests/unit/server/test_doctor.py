@@ -48,7 +48,7 @@ def test_a_file_system_in_memory_gets_a_warning() -> None:
     assert "on tmpfs" in check_disk(Path("/dev/shm/quorate-doctor")).text
 
 
-def test_caches_must_fit_into_the_memory() -> None:
+def test_the_doctor_checks_that_the_caches_fit_in_memory() -> None:
     assert check_memory(24 * MIB, 1).state == "ok"
     assert check_memory(2**40, 1).state == "warning"
     assert check_memory(24 * MIB, 10**6).state == "warning"
@@ -60,7 +60,7 @@ def test_a_name_that_resolves_only_to_loopback_is_a_problem() -> None:
     assert found.state == "problem" and "127.0.1.1" in found.text
 
 
-def test_nodes_on_other_machines_cannot_connect_to_loopback() -> None:
+def test_the_doctor_reports_a_loopback_address_that_other_machines_cannot_reach() -> None:
     found = {address: address for address in LOOPBACK.values()}
     assert check_names(LOOPBACK, LOOPBACK, [OTHER], found | {OTHER: "127.0.0.1:7602"}).state == "ok"
     assert check_names(LOOPBACK, LOOPBACK, [OTHER], found | {OTHER: "10.0.0.1:7601"}).state == "problem"

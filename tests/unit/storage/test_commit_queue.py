@@ -37,7 +37,7 @@ class Bench:
         self.told.append((name, durable))
 
 
-def test_one_loop_turn_is_one_batch_and_reads_see_it_immediately() -> None:
+def test_writes_of_one_loop_turn_form_one_batch_and_are_readable_immediately() -> None:
     bench = Bench()
     bench.put("a")
     bench.put("b")

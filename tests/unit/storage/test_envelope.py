@@ -30,7 +30,7 @@ def test_a_packed_record_unpacks_unchanged(key: bytes, marker: int, body: bytes)
 
 @examples(30)
 @given(keys, markers, markers, bodies)
-def test_the_digest_is_the_same_whatever_the_marker(key: bytes, one: int, other: int, body: bytes) -> None:
+def test_a_records_digest_does_not_depend_on_its_epoch_marker(key: bytes, one: int, other: int, body: bytes) -> None:
     assert (
         unpack(key, pack(digest_of(key, body), one, body))[0] == unpack(key, pack(digest_of(key, body), other, body))[0]
     )
@@ -40,7 +40,7 @@ def test_equal_bodies_under_different_keys_have_different_digests() -> None:
     assert digest_of(b"a", BODY) != digest_of(b"b", BODY)
 
 
-def test_the_layout_on_disk_does_not_change_by_accident() -> None:
+def test_the_record_layout_on_disk_is_unchanged() -> None:
     """Data directories outlive versions: a change here needs a new format byte and a reader for the old one."""
     stored = pack(digest_of(b"key", b"body"), make_actor(1, 5), b"body")
     assert stored.hex() == "01ba9193886060229f0001000000000005626f6479"
@@ -48,7 +48,7 @@ def test_the_layout_on_disk_does_not_change_by_accident() -> None:
 
 
 @pytest.mark.parametrize("marker", [0, ACTOR])
-def test_every_flipped_bit_is_noticed(marker: int) -> None:
+def test_every_flipped_bit_in_a_record_is_detected(marker: int) -> None:
     stored = pack(digest_of(KEY, BODY), marker, BODY)
     for bit in range(len(stored) * 8):
         changed = bytearray(stored)
@@ -58,14 +58,14 @@ def test_every_flipped_bit_is_noticed(marker: int) -> None:
 
 
 @pytest.mark.parametrize("marker", [0, ACTOR])
-def test_every_truncation_is_noticed(marker: int) -> None:
+def test_every_truncation_of_a_record_is_detected(marker: int) -> None:
     stored = pack(digest_of(KEY, BODY), marker, BODY)
     for length in range(len(stored)):
         with pytest.raises(DamagedRecord):
             unpack(KEY, stored[:length])
 
 
-def test_every_pair_of_flips_in_marker_and_check_is_noticed() -> None:
+def test_every_pair_of_bit_flips_in_marker_and_checksum_is_detected() -> None:
     """The check is tied to the marker; no two flips, one in each, may cancel out."""
     stored = pack(digest_of(KEY, b"body"), ACTOR, b"body")
     for one in range(8, 72):
@@ -79,7 +79,7 @@ def test_every_pair_of_flips_in_marker_and_check_is_noticed() -> None:
 
 @examples(30)
 @given(keys, markers, bodies, st.data())
-def test_any_damage_is_noticed(key: bytes, marker: int, body: bytes, data: st.DataObject) -> None:
+def test_arbitrary_damage_to_a_record_is_detected(key: bytes, marker: int, body: bytes, data: st.DataObject) -> None:
     stored = pack(digest_of(key, body), marker, body)
     start = data.draw(st.integers(0, len(stored) - 1))
     noise = data.draw(st.binary(max_size=len(stored) - start + 4))

@@ -67,7 +67,7 @@ def test_no_put_evicts_more_than_it_needs() -> None:
     assert held == most, "it is full, and stays so"
 
 
-def test_the_garbage_collector_need_not_look_at_entries() -> None:
+def test_cache_entries_are_not_tracked_by_the_garbage_collector() -> None:
     cache = RecordCache(20_000)
     cache.put(b"key", (1, 0, bytes(100)))
     assert [gc.is_tracked(entry) for entry in cache._young.values()] == [False]

@@ -28,7 +28,7 @@ def test_a_cursor_returns_its_range_in_bounded_slices(read_ms, rows_max, release
     assert rested_ms == 3 * engine.reads.waited_ms
 
 
-def test_scans_queue_in_order_after_a_wait_for_the_disk_until_too_many_wait():
+def test_scans_that_wait_for_the_disk_are_queued_in_order_up_to_a_limit():
     cluster, outcomes = SmallCluster(1), []
     queue = ScanQueue(cluster.nodes[1].ports)
     cluster.engines[1].reads.waited_ms += SCAN_WAIT_MS_MAX

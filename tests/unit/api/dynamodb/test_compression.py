@@ -44,7 +44,7 @@ def test_a_bad_body_is_refused(encoding: str, body: bytes) -> None:
         decompressed(encoding, body)
 
 
-def test_all_parts_together_have_the_limit_of_a_request() -> None:
+def test_concatenated_compressed_parts_share_the_request_size_limit() -> None:
     half = gzip.compress(bytes(REQUEST_BYTES_MAX // 2), compresslevel=1)
     assert len(decompressed("gzip", 2 * half)) == REQUEST_BYTES_MAX
     with pytest.raises(TableError, match="more than"):

@@ -59,7 +59,9 @@ def test_values_come_back_in_canonical_form(shared: TableCluster, given: Any, ex
         ("ss = :a AND m = :b", {"a": {"y", "x"}, "b": {"a": {"b": 1}}}, True),
     ],
 )
-def test_a_condition_decides_a_write(table: TableCluster, condition: str, operands: Any, holds: bool) -> None:
+def test_a_write_happens_only_if_its_condition_holds(
+    table: TableCluster, condition: str, operands: Any, holds: bool
+) -> None:
     request = {"Key": KEY, "ConditionExpression": condition, **values(**operands)}
     if holds:
         table.ask("DeleteItem", **request)
@@ -83,7 +85,9 @@ def test_a_condition_decides_a_write(table: TableCluster, condition: str, operan
         ("SET c = m, m.a.b = n", {}, {"c": {"a": {"b": 1}}, "m": {"a": {"b": 5}}}),
     ],
 )
-def test_an_update_reads_the_item_as_it_was(table: TableCluster, update: str, operands: Any, changed: Any) -> None:
+def test_an_update_expression_reads_the_item_as_it_was_before_the_update(
+    table: TableCluster, update: str, operands: Any, changed: Any
+) -> None:
     reply = table.ask("UpdateItem", Key=KEY, UpdateExpression=update, ReturnValues="ALL_NEW", **values(**operands))
     assert reply["Attributes"] == stored(table) == item(pk="k", **BEFORE | changed)
 
@@ -123,7 +127,7 @@ def test_an_update_that_only_removes_creates_no_item(table: TableCluster, update
     assert (stored(table) is not None) == creates
 
 
-def test_the_legacy_not_contains_needs_the_attribute(table: TableCluster) -> None:
+def test_the_legacy_not_contains_operator_requires_the_attribute_to_exist(table: TableCluster) -> None:
     def count(name: str, member: str) -> int:
         lacks = {name: {"ComparisonOperator": "NOT_CONTAINS", "AttributeValueList": [value(member)]}}
         return table.ask("Scan", ScanFilter=lacks)["Count"]
@@ -131,12 +135,12 @@ def test_the_legacy_not_contains_needs_the_attribute(table: TableCluster) -> Non
     assert [count("ss", "other"), count("ss", "x"), count("absent", "x")] == [1, 0, 0]
 
 
-def test_the_new_value_of_a_removed_element_is_the_one_that_has_moved_up(table: TableCluster) -> None:
+def test_removing_a_list_element_returns_its_successor_as_the_new_value(table: TableCluster) -> None:
     reply = table.ask("UpdateItem", Key=KEY, UpdateExpression="REMOVE l[0], s", ReturnValues="UPDATED_NEW")
     assert reply["Attributes"] == item(l=[2])
 
 
-def test_capacity_names_a_table_as_the_request_does(shared: TableCluster) -> None:
+def test_consumed_capacity_names_the_table_as_the_request_did(shared: TableCluster) -> None:
     arn = shared.ask("DescribeTable")["Table"]["TableArn"]
     for name in (arn, TABLE):
         named = {"TableName": name, "Key": KEY}

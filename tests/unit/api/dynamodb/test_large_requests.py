@@ -48,7 +48,7 @@ def test_validating_in_steps_equals_validating_at_once(given):
 
 
 @pytest.mark.parametrize("slice_bytes", [1, 2, 3, 7])
-def test_the_content_of_strings_is_not_measured(monkeypatch, slice_bytes):
+def test_the_nesting_check_ignores_the_content_of_strings(monkeypatch, slice_bytes):
     monkeypatch.setattr(storage, "_SLICE_BYTES", slice_bytes)
     text = json.dumps(['\\",{[', "\\", '\\\\"', ",,", {"a": 1}]).encode()
     assert steps.finished(storage.measured(text)).values == 5

@@ -106,7 +106,7 @@ def start_copy(cluster: TableCluster) -> Callable[[], dict[str, Document]]:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("write", ["put", "conditional put", "delete", "addition"])
-def test_a_write_that_stalls_while_a_stream_is_enabled_is_in_it(filled: TableCluster, write: str) -> None:
+def test_a_write_that_stalls_while_a_stream_is_enabled_appears_in_the_stream(filled: TableCluster, write: str) -> None:
     resume = stall(filled, write)
     replayed = start_copy(filled)
     assert replayed()["0"] == item(pk="0", n=0)
@@ -118,7 +118,7 @@ def test_a_write_that_stalls_while_a_stream_is_enabled_is_in_it(filled: TableClu
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("write", ["put", "delete", "batch"])
 @pytest.mark.parametrize("is_retried", [True, False])
-def test_a_write_that_is_decided_after_its_failure_is_in_a_new_stream(
+def test_a_write_that_commits_after_reporting_failure_appears_in_a_new_stream(
     filled: TableCluster, write: str, is_retried: bool
 ) -> None:
     replies = interrupt(filled, write)
@@ -140,7 +140,7 @@ def test_a_write_that_is_decided_after_its_failure_is_in_a_new_stream(
 @pytest.mark.parametrize("view", ["NEW_AND_OLD_IMAGES", "KEYS_ONLY"])
 @pytest.mark.parametrize("write", ["put", "delete", "addition"])
 @pytest.mark.parametrize("is_late", [False, True])
-def test_a_retry_does_not_repeat_a_record(filled: TableCluster, view: str, write: str, is_late: bool) -> None:
+def test_a_retry_does_not_duplicate_a_stream_record(filled: TableCluster, view: str, write: str, is_late: bool) -> None:
     def attempt(node: int, is_retry: bool) -> None:
         replies = send(filled, write, "0", node, is_retry)
         filled.until(lambda: replies)
@@ -180,7 +180,7 @@ def recorded_keys(cluster: TableCluster, arn: str) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("remembered_bytes", [0, limits.STREAM_HASHES_BYTES_MAX])
-def test_a_retry_finds_a_record_that_is_far_back(
+def test_a_retry_finds_its_stream_record_many_pages_back(
     filled: TableCluster, monkeypatch: pytest.MonkeyPatch, remembered_bytes: int
 ) -> None:
     monkeypatch.setattr(limits, "STREAM_HASHES_BYTES_MAX", remembered_bytes)
@@ -198,7 +198,7 @@ def test_a_retry_finds_a_record_that_is_far_back(
 
 
 @pytest.mark.slow
-def test_retries_at_one_node_read_each_page_once(filled: TableCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_retries_at_one_node_read_each_stream_page_once(filled: TableCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     for key in KEYS:
         done(filled, "put", key, 1, is_retry=False)
     filled.ask("UpdateTable", 2, **stream())
@@ -222,7 +222,7 @@ def test_a_retried_delete_of_an_item_that_never_existed_has_no_record(filled: Ta
     assert filled.records(arn) == []
 
 
-def test_a_retry_that_fails_its_own_condition_gives_the_stream_its_first_attempt(filled: TableCluster) -> None:
+def test_a_retry_that_fails_its_condition_still_streams_its_first_attempt(filled: TableCluster) -> None:
     done(filled, "conditional put", "0", 1, is_retry=False)
     filled.ask("PutItem", Item=item(pk="1", n=2))
     arn = filled.ask("UpdateTable", 2, **stream())["TableDescription"]["LatestStreamArn"]
@@ -231,7 +231,7 @@ def test_a_retry_that_fails_its_own_condition_gives_the_stream_its_first_attempt
     assert recorded_keys(filled, arn) == ["0"]
 
 
-def test_a_retry_is_refused_if_a_record_of_an_earlier_release_may_be_its_own(
+def test_a_retry_is_refused_if_a_stream_record_from_an_earlier_release_may_be_its_own(
     filled: TableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     arn = filled.ask("UpdateTable", 2, **stream("KEYS_ONLY"))["TableDescription"]["LatestStreamArn"]
@@ -244,7 +244,7 @@ def test_a_retry_is_refused_if_a_record_of_an_earlier_release_may_be_its_own(
 
 
 @pytest.mark.parametrize("view", ["NEW_IMAGE", "KEYS_ONLY"])
-def test_an_earlier_record_of_its_item_does_not_hide_a_late_write(filled: TableCluster, view: str) -> None:
+def test_an_earlier_stream_record_of_the_same_item_does_not_hide_a_late_write(filled: TableCluster, view: str) -> None:
     resume = stall(filled, "put")
     arn = filled.ask("UpdateTable", 2, **stream(view))["TableDescription"]["LatestStreamArn"]
     filled.ask("PutItem", 2, Item=item(pk="0", n=2))

@@ -21,7 +21,7 @@ def test_a_protected_table_is_not_deleted(cluster: TableCluster, words: tuple[st
     assert cluster.ask("ListTables")["TableNames"] == []
 
 
-def test_a_bucket_keeps_its_conflicts_while_it_holds_a_table(cluster: TableCluster) -> None:
+def test_the_conflicts_setting_of_a_bucket_cannot_change_while_it_holds_a_table(cluster: TableCluster) -> None:
     cluster.create()
     assert isinstance(call(cluster, "KV.BUCKET", BUCKET, "conflicts=default"), hiredis.ReplyError)
     assert not isinstance(call(cluster, "KV.BUCKET", BUCKET, "conflicts=none", "durability=fsync"), hiredis.ReplyError)
@@ -29,7 +29,7 @@ def test_a_bucket_keeps_its_conflicts_while_it_holds_a_table(cluster: TableClust
     assert not isinstance(call(cluster, "KV.BUCKET", BUCKET, "conflicts=default"), hiredis.ReplyError)
 
 
-def test_another_value_in_place_of_a_description_does_not_protect_a_bucket(cluster: TableCluster) -> None:
+def test_a_value_that_is_not_a_table_description_does_not_protect_a_bucket(cluster: TableCluster) -> None:
     cluster.create()
     call(cluster, "SET", f"{BUCKET}:table", "text")
     assert not isinstance(call(cluster, "KV.DROP", BUCKET), hiredis.ReplyError)

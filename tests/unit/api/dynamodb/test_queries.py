@@ -84,7 +84,7 @@ def test_a_query_equals_a_sorted_filtered_list(kind: str, declared: bool) -> Non
     assert len(cluster.items(IndexName="global", Limit=2)) == sum("r" in one for one in items)
 
 
-def test_upkeep_declares_an_index_and_its_queries_then_list_no_keys(cluster: TableCluster) -> None:
+def test_queries_use_an_index_once_background_maintenance_has_declared_it(cluster: TableCluster) -> None:
     cluster.create({"pk": "S", "sk": "N", "g": "S", "r": "N"}, **INDEXES)
     forget_indexes(cluster)
     for number in range(6):
@@ -108,7 +108,7 @@ def test_upkeep_declares_an_index_and_its_queries_then_list_no_keys(cluster: Tab
         *[pytest.param(*case, marks=pytest.mark.extended) for case in [("local", 8, 6), ("global", 8, 3)]],
     ],
 )
-def test_a_page_has_each_moving_item_once(
+def test_an_item_whose_index_key_changes_appears_once_per_page(
     cluster: TableCluster, monkeypatch: pytest.MonkeyPatch, name: str, listed_max: int, limit: int | None
 ) -> None:
     """Six items keep changing their places. With a small `listed_max`, a page can take several listings."""
@@ -141,7 +141,7 @@ def test_a_page_has_each_moving_item_once(
 
 
 @pytest.mark.parametrize(("limit", "first_page"), [(None, "450123"), (5, "45012"), (4, "4")])
-def test_items_that_move_backwards_during_a_page_are_sorted_in_and_never_skipped(
+def test_items_whose_index_key_moves_backwards_during_a_page_are_never_skipped(
     cluster: TableCluster, monkeypatch: pytest.MonkeyPatch, limit: int | None, first_page: str
 ) -> None:
     """After three items were found, the last two move to the front."""
@@ -183,7 +183,7 @@ def test_a_scan_of_an_index_lists_only_its_entries() -> None:
 
 
 @pytest.mark.parametrize("source", [{}, {"IndexName": "by_rest"}], ids=["table", "index"])
-def test_segments_hold_each_item_once(cluster: TableCluster, source: dict[str, str]) -> None:
+def test_parallel_scan_segments_return_each_item_once(cluster: TableCluster, source: dict[str, str]) -> None:
     cluster.create({"pk": "S", "rest": "N"}, GlobalSecondaryIndexes=[index("by_rest", "rest")])
     for number in range(25):
         cluster.ask("PutItem", Item=item(pk=str(number), rest=number % 4))
@@ -209,7 +209,7 @@ def test_a_page_ends_at_a_megabyte_before_its_filter(large: TableCluster) -> Non
     assert [(page["ScannedCount"], page["Count"]) for page in pages] == [(4, 0), (1, 1)]
 
 
-def test_only_a_local_index_fetches_what_it_does_not_project(large: TableCluster) -> None:
+def test_only_a_local_index_fetches_attributes_that_it_does_not_project(large: TableCluster) -> None:
     local = {"IndexName": "local", "KeyConditionExpression": "pk = :p", **values(p="p")}
     assert large.ask("Query", **local)["Items"] == [item(pk="p", sk=number, r=-number) for number in range(4, -1, -1)]
     assert large.items("Query", **local, ProjectionExpression="g") == [item(g="p")] * 5

@@ -116,7 +116,7 @@ def test_a_difference_of_tiny_numbers_may_be_zero(indexed: TableCluster) -> None
 
 
 @pytest.mark.parametrize("padding", [0, 40_000])
-def test_a_string_that_is_not_unicode_is_refused_as_such(padding: int) -> None:
+def test_a_string_with_invalid_unicode_gets_a_specific_error(padding: int) -> None:
     cluster = TableCluster(1)
     for text in (rb"\ud83d", rb"\ud83d and more", rb"\ude00", rb"\ud83d\u0041", b"\xed\xa0\xbd", b"\xff"):
         body = b'{"TableName":"things",%b"Item":{"pk":{"S":"%b"}}}' % (b" " * padding, text)

@@ -53,7 +53,7 @@ class Client:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("attempts", [(1, 2), (2, 1)])
-def test_attempts_count_once_while_the_first_runs_and_after_it(attempts: tuple[int, int]) -> None:
+def test_a_retry_is_applied_once_both_during_and_after_the_first_attempt(attempts: tuple[int, int]) -> None:
     client = Client(TableCluster())
     replies = [client.send("x", attempt) for attempt in attempts]
     client.cluster.until(lambda: all(replies))
@@ -61,7 +61,7 @@ def test_attempts_count_once_while_the_first_runs_and_after_it(attempts: tuple[i
     assert client.count() == 1
 
 
-def test_other_requests_are_no_retries() -> None:
+def test_different_requests_are_not_mistaken_for_retries() -> None:
     client = Client(TableCluster(1))
     for request in [("x", 1), ("x", 1), ("y", 2), ("x", 2, "a", "other user"), ("x", 2, "b")]:
         client.ask(*request)
@@ -69,7 +69,7 @@ def test_other_requests_are_no_retries() -> None:
 
 
 @pytest.mark.parametrize("attempts", [(1, 2), (2, 1)])
-def test_attempts_at_other_nodes_count_once_and_get_the_first_reply(attempts: tuple[int, int]) -> None:
+def test_retries_at_other_nodes_are_applied_once_and_get_the_first_reply(attempts: tuple[int, int]) -> None:
     client = Client(cluster := TableCluster())
     replies = [client.send("x", attempt, node=node) for node, attempt in enumerate(attempts, start=1)]
     cluster.until(lambda: all(replies))
@@ -111,7 +111,7 @@ def test_a_retry_is_refused_if_its_receipt_may_be_lost(monkeypatch: pytest.Monke
     assert client.count() == 7
 
 
-def test_a_retry_of_a_busy_item_is_done_if_this_node_has_refused_all_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_retry_on_a_busy_item_runs_if_this_node_refused_all_earlier_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(completions, "COMPLETIONS_BYTES_MAX", 0)
     client = Client(cluster := TableCluster())
     client.ask("earlier", 1)
@@ -178,7 +178,7 @@ def test_a_transaction_counts_once_although_a_clock_is_wrong(
     assert client.count() == 1
 
 
-def test_a_token_stops_other_requests_for_ten_minutes() -> None:
+def test_a_token_cannot_be_reused_for_another_request_for_ten_minutes() -> None:
     client = Client(cluster := TableCluster(1))
     statuses = [transact(cluster, 1, completions.Attempt(name, False), n) for name, n in [("x", 1), ("y", 1), ("z", 2)]]
     assert (statuses, client.count()) == ([200, 200, 400], 1)
@@ -227,7 +227,7 @@ def test_table_operations_succeed_when_repeated_at_another_node(cluster: TableCl
 
 @pytest.mark.sources
 @pytest.mark.extended
-def test_it_is_noticed_if_a_retry_finds_its_own_table_in_use(cluster):
+def test_a_retried_create_table_that_reports_its_own_table_as_in_use_is_caught(cluster):
     with caught("a-retry-finds-its-own-table-in-use"):
         test_table_operations_succeed_when_repeated_at_another_node(cluster)
 
@@ -245,7 +245,7 @@ def test_a_retried_deletion_spares_a_new_table_of_the_same_name(cluster):
 
 @pytest.mark.sources
 @pytest.mark.extended
-def test_it_is_noticed_if_a_retry_deletes_the_next_table(cluster):
+def test_a_retry_that_deletes_a_recreated_table_is_caught(cluster):
     with caught("a-retry-deletes-the-next-table"):
         test_a_retried_deletion_spares_a_new_table_of_the_same_name(cluster)
 

@@ -98,7 +98,7 @@ def test_an_index_returns_what_it_projects(filled: TableCluster) -> None:
     assert run(filled, f"SELECT g {where}") == [item(g="x")]
 
 
-def test_a_token_belongs_to_its_statement(filled: TableCluster) -> None:
+def test_a_pagination_token_works_only_with_its_own_statement(filled: TableCluster) -> None:
     statement = "SELECT * FROM things WHERE pk = ?"
     token = filled.ask("ExecuteStatement", **entry(statement, "a"), Limit=1)["NextToken"]
     for key, sent in [("b", token), ("a", token[:-4]), ("a", "é"), ("a", base64.b64encode(b"short").decode())]:
@@ -317,7 +317,7 @@ def outcome(cluster: TableCluster, operation: str, **request: Any) -> Any:
     ("seed", "rounds"), [(1, 60), *[pytest.param(seed, 1_000, marks=pytest.mark.slow) for seed in (2, 3)]]
 )
 @pytest.mark.extended
-def test_statements_and_operations_on_items_leave_equal_tables_and_streams(seed: int, rounds: int) -> None:
+def test_partiql_and_item_operations_produce_equal_tables_and_streams(seed: int, rounds: int) -> None:
     chance, by_statement, by_item = random.Random(seed), TableCluster(1), TableCluster(1)
     arns = [cluster.create(KINDS, **INDEXES, **stream())["LatestStreamArn"] for cluster in (by_statement, by_item)]
     for _ in range(rounds):

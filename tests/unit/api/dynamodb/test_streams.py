@@ -119,7 +119,7 @@ def test_the_stream_of_a_table_in_one_region_is_not_copied_to_another() -> None:
         cluster.records(arn)
 
 
-def test_upkeep_finishes_copying_a_long_stream(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_background_maintenance_finishes_copying_a_long_stream(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(catalog, "_COPY_MS", 0)
     monkeypatch.setattr(deleted_streams, "_PAGES_PER_STEP", 2)
     cluster = TableCluster(1)
@@ -173,7 +173,7 @@ def test_records_fill_pages_and_expire_after_a_day(cluster: TableCluster) -> Non
         cluster.records(arn, kind="AT_SEQUENCE_NUMBER", SequenceNumber=records[0]["dynamodb"]["SequenceNumber"])
 
 
-def test_a_stream_has_the_writes_of_all_nodes_once_it_is_enabled_and_ends_when_disabled(cluster: TableCluster) -> None:
+def test_a_stream_has_all_writes_between_being_enabled_and_disabled(cluster: TableCluster) -> None:
     cluster.create()
     cluster.ask("PutItem", 2, Item=item(pk="before"))
     arn = cluster.ask("UpdateTable", **stream())["TableDescription"]["LatestStreamArn"]

@@ -33,7 +33,7 @@ def test_a_table_that_is_created_again_is_empty_and_has_its_new_schema_at_every_
     assert cluster.items() == []
 
 
-def test_a_batch_that_waits_while_its_table_is_deleted_leaves_nothing_in_the_next(cluster: TableCluster) -> None:
+def test_a_batch_that_waits_while_its_table_is_deleted_writes_nothing_to_a_recreated_one(cluster: TableCluster) -> None:
     cluster.create()
     cluster.ask("PutItem", 2, Item=item(pk="cached"))
     database, resumes = cluster.parts(2)[0], []
@@ -80,7 +80,7 @@ def test_a_table_is_created_and_deleted_while_a_member_is_down(more: Any) -> Non
     assert [cluster.ask("GetItem", 3, Key=one)["Item"] for one in items] == items
 
 
-def test_a_bucket_that_holds_keys_needs_every_member_to_become_a_table(cluster: TableCluster) -> None:
+def test_a_nonempty_bucket_can_become_a_table_only_while_every_member_is_up(cluster: TableCluster) -> None:
     cluster.call(lambda reply: cluster.nodes[1].put(PutRequest(f"dynamodb.{TABLE}".encode(), b"k", b"v"), reply))
     cluster.kill(3)
     with pytest.raises(Refused, match="needs every member"):
@@ -207,7 +207,7 @@ def test_the_rights_to_a_tables_bucket_apply_to_the_table(cluster: TableCluster)
             cluster.ask(operation, account=user, **request)
 
 
-def test_expired_items_are_deleted_once_and_the_rest_is_counted(cluster: TableCluster) -> None:
+def test_expired_items_are_deleted_once_and_the_remaining_items_are_counted(cluster: TableCluster) -> None:
     arn = cluster.create(StreamSpecification=STREAM)["LatestStreamArn"]
     now_s = cluster.ports[1].wall_ms() // 1000
     for key, end in {"soon": now_s + 60, "later": now_s + 10**6, "ancient": 5, "text": "1"}.items():

@@ -68,7 +68,7 @@ def test_a_batch_is_checked_before_its_first_write(cluster: TableCluster) -> Non
     assert cluster.items() == []
 
 
-def test_a_batch_returns_the_items_that_have_no_majority() -> None:
+def test_a_batch_returns_items_without_a_majority_as_unprocessed() -> None:
     cluster = TableCluster(5)
     cluster.create()
     keys = [item(pk=str(number)) for number in range(25)]

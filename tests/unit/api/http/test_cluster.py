@@ -102,7 +102,7 @@ def test_keys_come_page_by_page() -> None:
     run(story)
 
 
-def test_a_key_that_is_named_like_a_call_is_a_key() -> None:
+def test_a_key_named_like_an_api_route_is_treated_as_a_key() -> None:
     async def story(http: Session) -> None:
         assert (await http.put("/v1/buckets/keys/keys/keys")).status == 204
         assert (await http.get("/v1/buckets/keys/keys")).json()["keys"] == ["keys"]
@@ -286,7 +286,7 @@ def test_a_node_that_is_fenced_or_stopping_is_alive_and_not_ready() -> None:
     run(story)
 
 
-def test_a_document_of_a_newer_node_is_passed_on_whole() -> None:
+def test_a_document_from_a_newer_node_is_passed_on_with_its_unknown_fields() -> None:
     async def story(http: Session) -> None:
         http.store.status = lambda reply: reply(Admin({"new": {"field": 1}}))  # type: ignore[method-assign]
         assert (await http.get("/v1/cluster")).json() == {"new": {"field": 1}}

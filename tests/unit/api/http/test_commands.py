@@ -62,7 +62,7 @@ def test_a_user_has_the_rights_of_a_redis_connection(caplog: pytest.LogCaptureFi
     assert sum("denied user=shop address=127.0.0.1" in record.getMessage() for record in caplog.records) == len(denied)
 
 
-def test_a_page_of_another_origin_runs_nothing() -> None:
+def test_a_web_page_of_another_origin_cannot_run_commands() -> None:
     async def story(http: Session) -> None:
         assert (await ask(http, "SET a 1", Origin="http://elsewhere.example")).status == 403
         assert (await ask(http, "SET a 1", **{"Content-Type": "text/plain"})).status == 415
@@ -97,7 +97,7 @@ def test_long_replies_are_cut_off_and_later_commands_still_run() -> None:
     run_with_redis(story)
 
 
-def test_the_limit_of_redis_clients_applies() -> None:
+def test_the_redis_client_limit_applies_to_commands_over_http() -> None:
     async def story(http: Session) -> None:
         assert (await ask(http, "PING")).status == 503
 

@@ -108,7 +108,7 @@ def test_conditions_follow_rfc_9110(headers: dict[str, str], read: int, write: i
     run(story)
 
 
-def test_a_get_serves_one_range() -> None:
+def test_a_get_serves_a_single_byte_range() -> None:
     async def story(http: Session) -> None:
         await http.put(body=b"0123456789")
         tag = (await http.get()).headers["ETag"]

@@ -58,13 +58,15 @@ def held(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     ],
     ids=range(10),
 )
-def test_an_unusual_request_is_left_to_the_library(more: str) -> None:
+def test_an_unusual_request_falls_back_from_the_fast_path_to_the_http_library(more: str) -> None:
     assert head_of(request()) is not None
     assert head_of(request(more=more)) is None
 
 
 @pytest.mark.parametrize("cut", [5, -3, -1, 10_000])
-def test_a_request_in_two_pieces_gets_the_same_reply_as_from_the_library(held: list[Any], cut: int) -> None:
+def test_a_request_in_two_pieces_gets_the_same_reply_on_the_fast_path_and_the_slow_path(
+    held: list[Any], cut: int
+) -> None:
     async def story(http: Session) -> None:
         reader, writer = await http.raw(request()[:cut])
         await http.get("/healthz")  # By now the server has read the first piece.
@@ -90,7 +92,7 @@ def test_pipelined_requests_are_answered_in_order(held: list[Any]) -> None:
     run(story)
 
 
-def test_a_server_that_closes_first_answers_the_running_request(held: list[Any]) -> None:
+def test_a_closing_server_first_answers_the_running_request(held: list[Any]) -> None:
     async def story(http: Session) -> None:
         reader, _ = await http.raw(request("[0]"))
         await http.until(lambda: bool(held))
@@ -113,7 +115,7 @@ def test_a_server_that_closes_first_answers_the_running_request(held: list[Any])
         ("localhost", "Origin: http://localhost\r\n", b"200"),
     ],
 )
-def test_only_a_web_page_needs_a_known_host_name(held: list[Any], host: str, more: str, status: bytes) -> None:
+def test_only_browser_requests_need_a_known_host_name(held: list[Any], host: str, more: str, status: bytes) -> None:
     async def story(http: Session) -> None:
         reader, _ = await http.raw(request(more=more, host=host))
         assert (await reply(reader))[0][b""].split()[1] == status
@@ -121,7 +123,7 @@ def test_only_a_web_page_needs_a_known_host_name(held: list[Any], host: str, mor
     run(story)
 
 
-def test_a_page_of_this_node_logs_in_instead_of_signing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_nodes_own_web_page_authenticates_by_login_instead_of_a_signature(monkeypatch: pytest.MonkeyPatch) -> None:
     async def respond(call: Any, target: str, body: bytes) -> service.Reply:
         return service.Reply(200, {"user": call.session.account.name})
 

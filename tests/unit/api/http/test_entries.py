@@ -17,7 +17,7 @@ async def edit(http: Session, **fields: Any) -> int:
     return (await http.post(ENTRY, {"edit": fields})).status
 
 
-def test_a_save_keeps_the_lifetime_and_never_revives_or_overwrites_unseen() -> None:
+def test_a_save_keeps_the_ttl_and_never_revives_or_overwrites_an_unseen_value() -> None:
     async def story(http: Session) -> None:
         assert await edit(http, action="save", value="milk") == 204
         assert await edit(http, action="save", value="again") == 412
@@ -153,7 +153,7 @@ def test_an_edit_does_not_bring_back_an_expired_collection() -> None:
     run(story)
 
 
-def test_the_slow_log_has_requests_for_keys_and_none_that_wait_on_purpose() -> None:
+def test_the_slow_log_includes_key_requests_but_not_blocking_ones() -> None:
     async def story(http: Session) -> None:
         log = http.server.command_log
         log.slow_ms = 0.0

@@ -63,7 +63,7 @@ def test_every_response_has_a_description() -> None:
                     assert list(answer["content"]) == ["application/problem+json"]
 
 
-def test_the_design_has_every_call() -> None:
+def test_the_api_includes_every_specified_route() -> None:
     """The calls that were promised to users, by method and path."""
     router = Router(ROUTES)
     promised = {
@@ -107,7 +107,7 @@ def test_every_problem_that_is_raised_is_declared_by_some_route() -> None:
     assert {status for status, _ in PROBLEMS.values()} - declared == {405, 500}
 
 
-def test_documents_have_no_field_twice() -> None:
+def test_response_schemas_have_no_duplicate_field() -> None:
     """A type of the OpenAPI document is named once: two of one name would describe each other."""
     modules = (documents, buckets, health, operator_actions, core_documents)
     defined = [name for one in modules for name, kind in vars(one).items() if inspect.getmodule(kind) is one]

@@ -29,7 +29,7 @@ def test_ranges_honour_their_bounds_in_both_directions() -> None:
     run(story)
 
 
-def test_values_have_their_contexts() -> None:
+def test_range_results_include_each_values_context() -> None:
     async def story(http: Session) -> None:
         await stock(http)
         for body in (b"\xff" * 200_000, b"7"):

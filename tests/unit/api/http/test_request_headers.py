@@ -25,7 +25,7 @@ DIRECT = (
         (f"http://localhost{KEY}?r=x", "localhost", b"400"),
     ],
 )
-def test_a_target_may_be_a_whole_url_whose_host_counts(target, host, status):
+def test_the_host_of_an_absolute_url_target_is_the_one_that_is_checked(target, host, status):
     async def story(http):
         await http.put()
         reader, _ = await http.raw(f"GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())
@@ -34,7 +34,7 @@ def test_a_target_may_be_a_whole_url_whose_host_counts(target, host, status):
     run(story)
 
 
-def test_a_long_head_is_refused_before_the_library_has_started():
+def test_oversized_headers_are_refused_before_the_http_library_has_started():
     async def story(http):
         socket = Socket()
         socket.connect(http.server())
@@ -44,7 +44,7 @@ def test_a_long_head_is_refused_before_the_library_has_started():
     run(story)
 
 
-def test_a_long_head_is_refused_in_a_pipeline():
+def test_oversized_headers_are_refused_in_a_pipeline():
     async def story(http):
         reader, _ = await http.raw(HEALTH + b"\r\n" + HEALTH + LONG_FIELDS + b"\r\n" + HEALTH + b"\r\n")
         assert [reply[:3] for reply in (await reader.read()).split(b"HTTP/1.1 ")[1:]] == [b"200", b"431"]
@@ -52,7 +52,7 @@ def test_a_long_head_is_refused_in_a_pipeline():
     run(story)
 
 
-def test_the_library_does_not_time_the_idleness_of_direct_requests():
+def test_the_http_librarys_idle_timer_does_not_apply_to_fast_path_requests():
     async def story(http):
         reader, writer = await http.raw(b"")
         for _ in range(50):

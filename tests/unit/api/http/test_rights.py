@@ -23,7 +23,7 @@ def test_every_change_needs_a_right() -> None:
 
 @pytest.mark.sample(15)
 @pytest.mark.parametrize("route", [route for route in ROUTES if not route.open], ids=lambda route: route.name)
-def test_each_call_asks_for_its_right(route: object) -> None:
+def test_each_route_checks_its_required_right(route: object) -> None:
     """An application makes every call on another application's bucket."""
     method, need, path = route.method, route.need, route.path  # type: ignore[attr-defined]
     for parameter, value in (("bucket", "payroll"), ("key", "boss"), ("node", "n1"), ("action", "kill"), ("file", "x")):

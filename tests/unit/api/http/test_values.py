@@ -35,7 +35,7 @@ def test_a_value_comes_back_as_it_was_put() -> None:
     run(story)
 
 
-def test_a_value_without_a_type_is_bytes() -> None:
+def test_a_value_without_a_content_type_is_served_as_bytes() -> None:
     async def story(http: Session) -> None:
         await http.put()
         assert (await http.get()).headers["Content-Type"] == "application/octet-stream"
@@ -113,7 +113,7 @@ def test_siblings_come_as_multipart_if_that_is_preferred(accept: str, multipart:
 
 @examples(30)
 @given(st.lists(st.binary(max_size=40), min_size=2, max_size=4), st.booleans())
-def test_no_value_breaks_the_multipart(values: list[bytes], hostile: bool) -> None:
+def test_no_value_can_break_the_multipart_encoding(values: list[bytes], hostile: bool) -> None:
     tag = "0123456789abcdef"
     if hostile:
         values[0] = f"\r\n--quorate-{tag}--\r\n".encode()
@@ -240,7 +240,7 @@ def test_malformed_requests_are_refused(path: str, status: int) -> None:
     run(story)
 
 
-def test_the_longest_key_and_the_longest_escape_of_it_fit() -> None:
+def test_the_longest_key_is_accepted_even_when_fully_escaped() -> None:
     async def story(http: Session) -> None:
         assert (await http.put("/v1/buckets/carts/keys/" + "%FF" * limits.KEY_BYTES_MAX)).status == 204
 
@@ -329,7 +329,7 @@ def test_a_value_keeps_the_etag_that_an_earlier_version_gave_it() -> None:
     assert _tag(context, [Sibling(2, 1, 10, b"milk")], False) == "90b3ab04f0729ab2"
 
 
-def test_a_tag_changes_when_a_sibling_expires() -> None:
+def test_the_etag_changes_when_a_sibling_expires() -> None:
     async def story(http: Session) -> None:
         await http.put()
         await http.put(KEY + "?ttl=10", Quorate_Context="")

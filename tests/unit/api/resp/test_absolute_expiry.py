@@ -11,7 +11,7 @@ from tests.unit.isolated_sessions import SERIALISED, Clients
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("defaults", [SERIALISED, BucketProperties()])
-def test_the_expiry_is_the_given_time(defaults: BucketProperties) -> None:
+def test_an_absolute_expiry_is_stored_exactly(defaults: BucketProperties) -> None:
     clients = Clients(4, defaults)
     commands = [("SET", "k", "v"), ("SET", "k", "v", "GET"), ("GETEX", "k")]
     if defaults.serialised:
@@ -40,7 +40,7 @@ def test_the_expiry_is_the_given_time(defaults: BucketProperties) -> None:
         "GETEX k EXAT 253402300799",
     ],
 )
-def test_a_ttl_of_centuries_is_shortened_to_the_longest_one(line):
+def test_a_ttl_of_centuries_is_capped_at_the_maximum(line):
     client = Clients(3).client()
     client.call("SET", "k", "v")
     assert client.call(*line.split()) in (b"OK", b"v", 1)

@@ -41,7 +41,7 @@ def test_a_command_that_waits_for_replicas_is_logged() -> None:
     assert (session.call("SLOWLOG", "RESET"), session.call("SLOWLOG", "LEN")) == (b"OK", 0)
 
 
-def test_the_log_is_bounded_and_has_no_passwords() -> None:
+def test_the_slow_log_is_bounded_and_has_no_passwords() -> None:
     session = Session(password="sesame")
     session.call("AUTH", "sesame")
     session.call("CONFIG", "SET", "slowlog-log-slower-than", 0, "slowlog-max-len", 3)
@@ -55,7 +55,7 @@ def test_the_log_is_bounded_and_has_no_passwords() -> None:
     assert max(map(len, entries[1][3])) < 200
 
 
-def test_a_flood_does_not_displace_the_slowest_command() -> None:
+def test_a_flood_of_commands_does_not_displace_the_slowest_one_from_the_slow_log() -> None:
     log = CommandLog()
     log.add(log.usage("eval", False), [b"EVAL"], 900.0, 1, "", b"")
     for unix_ms in range(1_000):
@@ -75,7 +75,7 @@ def test_commands_are_counted_by_their_outcome() -> None:
     assert "cmdstat_set" not in fields(session)
 
 
-def test_the_size_of_a_key_follows_its_contents() -> None:
+def test_the_reported_size_of_a_key_follows_its_contents() -> None:
     session = Session()
     session.call("SET", "carts:a", b"x" * 1_000)
     session.call("HSET", "carts:b", "one", b"x" * 1_000, "two", b"x" * 1_000)

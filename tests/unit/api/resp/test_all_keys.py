@@ -32,7 +32,7 @@ def session_of_shop() -> Session:
     return session
 
 
-def test_all_buckets_belong_to_the_database() -> None:
+def test_commands_on_all_keys_cover_every_bucket_of_the_database() -> None:
     session = session_with_names()
     assert session.call("KEYS", "*") == NAMES
     assert session.call("KEYS", "?a*") == [b"carts:x", b"carts:y", b"payroll:z"]

@@ -21,7 +21,7 @@ def cluster() -> Servers:
     return servers
 
 
-def test_a_new_cluster_keeps_the_flag_and_its_defaults(tmp_path: Path) -> None:
+def test_a_new_cluster_stores_the_as_redis_flag_and_its_defaults(tmp_path: Path) -> None:
     metadata = of_value(found_cluster("c", [member(1)], NodeConfiguration(partitions=16, as_redis=True)).founding())
     properties = metadata.buckets.properties(b"any")
     assert (metadata.redis.as_redis, properties.conflicts, properties.placement) == (True, "none", "together")
@@ -107,7 +107,7 @@ def test_the_count_of_publish_follows_failures_and_restarts(cluster: Servers) ->
         assert counts() == {left}
 
 
-def test_the_additions_of_redis_7_4_work(cluster: Servers) -> None:
+def test_commands_added_in_redis_7_4_work(cluster: Servers) -> None:
     client = cluster.client(1, "HSET h a 1 b 2", "XADD s 1-1 a 1", "XADD s 2-1 a 2", "WATCH h", resp3=False)
     assert client.call("HSCAN h 0 NOVALUES") == [b"0", [b"a", b"b"]]
     assert client.call("ZSCAN z 0 NOVALUES").word == "ERR"

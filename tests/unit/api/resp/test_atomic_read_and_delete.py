@@ -23,7 +23,7 @@ def ask_together(clients: list[ClusterClient], *arguments: str) -> list[object]:
     return [client.receive() for client in clients]
 
 
-def test_a_token_is_given_to_one_client() -> None:
+def test_concurrent_getdels_return_a_value_to_only_one_client() -> None:
     _, clients = clients_of_one_node(5)
     for _ in range(3):
         assert clients[0].call("SET", "b:token", "v") == b"OK"
@@ -43,7 +43,7 @@ def test_only_one_client_is_told_that_it_deleted_a_key(value: tuple[str, ...]) -
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("collect", [("GETSET", "b:k", "0"), ("GETDEL", "b:k"), ("SET", "b:k", "0", "GET")])
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_a_collector_gets_each_increment_once(collect: tuple[str, ...], conflicts: str) -> None:
+def test_repeated_getdels_of_a_counter_return_each_increment_once(collect: tuple[str, ...], conflicts: str) -> None:
     cluster, [collector, *counters] = clients_of_one_node(4)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, reply))
     collected = 0
@@ -58,7 +58,7 @@ def test_a_collector_gets_each_increment_once(collect: tuple[str, ...], conflict
     assert_equal_copies(cluster)
 
 
-def test_a_node_that_has_missed_increments_collects_them_as_well() -> None:
+def test_getdel_at_a_node_that_missed_increments_still_returns_them() -> None:
     cluster, [client] = clients_of_one_node(1)
     client.call("SET", "b:k", "100")
     client.call("INCR", "b:k")
@@ -162,7 +162,7 @@ def test_a_context_protects_the_elements_that_it_has_not_seen(conflicts: str, no
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("ahead", [1, 2, 3])
-def test_a_later_value_elsewhere_does_not_remove_unseen_elements(ahead: int) -> None:
+def test_a_later_value_at_another_node_does_not_remove_unseen_elements(ahead: int) -> None:
     """With conflicts=lww, a put that loses by time to one that its node has missed needs a second round."""
     cluster, [client] = clients_of_one_node(1)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": "lww"}, reply))
@@ -182,7 +182,7 @@ def test_a_later_value_elsewhere_does_not_remove_unseen_elements(ahead: int) -> 
 
 
 @pytest.mark.extended
-def test_a_large_value_has_as_much_time_as_in_a_set() -> None:
+def test_getdel_of_a_large_value_gets_the_same_time_limit_as_set() -> None:
     cluster, [client] = clients_of_one_node(1)
     value = "v" * (4 << 20)
     cluster.delay_ms = {2: 600, 3: 600}

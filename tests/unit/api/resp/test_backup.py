@@ -38,7 +38,7 @@ class FakeBackups:
         reply(Admin({"state": "done"}))
 
 
-def test_each_command_reaches_the_store() -> None:
+def test_each_backup_command_reaches_the_store() -> None:
     session = Session()
     backups = session.server.backups = FakeBackups()
     for arguments in (
@@ -88,7 +88,7 @@ def test_wrong_input_is_named_and_does_not_reach_the_store(arguments: list[str],
     assert backups.asked == session.store.requests == []
 
 
-def test_a_store_in_memory_has_nothing_to_copy() -> None:
+def test_an_in_memory_store_refuses_to_be_backed_up() -> None:
     assert "in memory" in Session().error("KV.BACKUP", "STATUS")
 
 

@@ -70,7 +70,7 @@ def on_first_write(
 
 @pytest.mark.parametrize("pop", POPS)
 @pytest.mark.parametrize("ending", ENDINGS)
-def test_a_finished_blocking_pop_removes_nothing(pop: str, ending: str) -> None:
+def test_a_blocking_pop_that_has_already_ended_removes_nothing(pop: str, ending: str) -> None:
     clients = Clients()
     worker, producer = worker_of(clients), clients.client()
     assert worker.together(POPS[pop], ("PING",)) == []
@@ -111,7 +111,9 @@ def test_the_last_element_returns_with_the_expiry_of_its_key(monkeypatch: pytest
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("kind, done", [("unavailable", False), ("unknown", False), ("unknown", True)])
-def test_putting_back_survives_a_failed_write(kind: Any, done: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_undelivered_element_is_put_back_despite_a_failed_write(
+    kind: Any, done: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     clients = Clients(3)
     worker, producer = worker_of(clients), clients.client(2)
     producer.call("RPUSH", KEY, "job", "job")
@@ -342,7 +344,7 @@ def test_a_failed_pop_from_one_key_does_not_lose_the_element_of_another(monkeypa
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("node", [1, 2, 3])
-def test_keys_that_are_filled_together_serve_in_the_order_of_the_command(node: int) -> None:
+def test_keys_that_are_filled_together_are_popped_in_the_commands_order(node: int) -> None:
     clients = Clients(3)
     workers, producer = [clients.client(node) for _ in range(4)], clients.client()
     for worker in workers:
@@ -352,7 +354,7 @@ def test_keys_that_are_filled_together_serve_in_the_order_of_the_command(node: i
     assert [worker.replies() for worker in workers] == [[[b"c", b"1"]], [[b"c", b"2"]], [[b"b", b"3"]], [[b"a", b"4"]]]
 
 
-def test_a_client_does_not_take_an_earlier_key_from_an_older_client() -> None:
+def test_a_client_does_not_take_an_element_ahead_of_a_client_that_has_waited_longer() -> None:
     clients = Clients(3)
     older, younger, producer = clients.client(1), clients.client(2), clients.client(3)
     assert older.together(("BLPOP", "b", 0)) == younger.together(("BLPOP", "b", "a", 0)) == []

@@ -13,7 +13,7 @@ def described(client, *options):
     return [dict(field.split("=", 1) for field in line.split()) for line in lines]
 
 
-def test_the_list_shows_the_state_of_each_client():
+def test_client_list_shows_the_state_of_each_client():
     clients = Clients()
     admin, subscriber, waiter, batch = [clients.client() for _ in range(4)]
     subscriber.together(("CLIENT", "SETINFO", "LIB-NAME", "my lib\n"), ("PSUBSCRIBE", "a*", "b*"))
@@ -26,7 +26,7 @@ def test_the_list_shows_the_state_of_each_client():
 
 
 @pytest.mark.parametrize(("how", "reply"), [((), None), (("ERROR",), "UNBLOCKED client unblocked via CLIENT UNBLOCK")])
-def test_an_unblocked_client_takes_nothing_and_goes_on(how, reply):
+def test_an_unblocked_client_pops_nothing_and_can_continue(how, reply):
     clients = Clients()
     admin, waiter = clients.client(), clients.client()
     number = waiter.call("CLIENT", "ID")
@@ -47,7 +47,7 @@ def test_a_user_unblocks_only_its_own_clients():
     assert [client.call("CLIENT", "UNBLOCK", 1) for client in (bob, ann)] == [0, 1]
 
 
-def test_an_id_of_another_node_matches_no_client():
+def test_a_client_id_from_another_node_matches_no_client():
     clients = Clients(3)
     here, bystander, there = clients.client(1), clients.client(2), clients.client(2)
     assert there.call("CLIENT", "KILL", "ID", here.call("CLIENT", "ID")) == 0
@@ -76,7 +76,7 @@ def test_kill_closes_the_clients_that_match_all_filters():
         ("CLIENT REPLY OFF; SUBSCRIBE news", [[b"subscribe", b"news", 1]]),
     ],
 )
-def test_muted_commands_run_without_a_reply(lines, replies):
+def test_commands_after_client_reply_off_run_without_a_reply(lines, replies):
     clients = Clients(3)
     client = clients.client()
     assert client.together(*[tuple(line.split()) for line in lines.split(";")]) == replies
@@ -112,12 +112,12 @@ def test_a_killed_client_has_a_limited_time_to_read_its_popped_element():
     assert worker.transport.aborted
 
 
-def test_the_list_counts_watched_keys():
+def test_client_list_counts_watched_keys():
     client = Clients().client()
     client.call("WATCH", "a", "b")
     assert [one["watch"] for one in described(client)] == ["2"]
 
 
-def test_info_has_the_memory_that_dashboards_divide_by():
+def test_info_reports_the_maxmemory_field_that_dashboards_need():
     fields = dict(line.split(b":") for line in Clients().client().call("INFO", "memory").splitlines()[1:])
     assert int(fields[b"total_system_memory"]) > int(fields[b"used_memory"]) > 0

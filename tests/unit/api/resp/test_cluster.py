@@ -44,7 +44,7 @@ def expected(session: Session) -> list[int]:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("down", [set(), {1}, {2}, {2, 3}])
-def test_each_slot_has_its_first_reachable_replica(down: set[int]) -> None:
+def test_each_slot_maps_to_its_first_reachable_replica(down: set[int]) -> None:
     session = Session()
     assert coordinators(session) == expected(session)
     session.store.data.down |= down
@@ -54,7 +54,7 @@ def test_each_slot_has_its_first_reachable_replica(down: set[int]) -> None:
     assert set(coordinators(session)) == {1, 2, 3}
 
 
-def test_with_several_regions_a_node_shows_its_own() -> None:
+def test_the_slot_map_lists_only_the_nodes_own_region() -> None:
     session = Session()
     data = session.store.data
     members = [
@@ -81,7 +81,7 @@ def test_adjacent_slots_with_one_coordinator_form_one_range() -> None:
     assert [entry[:2] for entry in session.call("CLUSTER", "SLOTS")] == [[0, SLOTS - 1]]
 
 
-def test_the_view_is_rebuilt_only_after_a_change() -> None:
+def test_the_slot_map_is_rebuilt_only_after_a_change() -> None:
     session = Session()
     topology = session.server.topology
     view = topology.view()
@@ -104,7 +104,7 @@ def test_the_slot_map_is_returned_even_if_no_node_is_reachable() -> None:
     assert b"cluster_slots_ok:0\r\n" in session.call("CLUSTER", "INFO")
 
 
-def test_nodes_shards_slots_and_my_id_agree() -> None:
+def test_cluster_nodes_shards_slots_and_myid_agree() -> None:
     session = Session()
     session.call("HELLO", 3)
     session.store.data.down.add(3)
@@ -198,7 +198,7 @@ def test_every_command_reports_too_few_arguments() -> None:
             assert error == f"ERR wrong number of arguments for '{command.name}' command"
 
 
-def test_info_config_and_time_reply() -> None:
+def test_info_config_and_time_return_valid_replies() -> None:
     session = Session()
     info = session.call("INFO")
     for field in (b"redis_version:7.4.0", b"redis_mode:cluster", b"cluster_enabled:1", b"connected_clients:1"):

@@ -51,7 +51,7 @@ def test_when_there_are_fewer_jobs_than_workers_the_others_get_none() -> None:
     assert queue.server.database.taken == {}
 
 
-def test_members_of_a_set_are_popped_in_the_same_way() -> None:
+def test_concurrent_set_pops_share_one_write_like_list_pops() -> None:
     queue = Queue(WORKERS + 1, ("SADD", "jobs"))
     got = queue.take("SPOP", "jobs")
     assert len(set(got)) == WORKERS and set(got) < set(queue.names)

@@ -53,7 +53,7 @@ def test_only_one_of_many_clients_meets_the_condition() -> None:
 
 
 @pytest.mark.extended
-def test_each_command_that_reads_and_writes_builds_on_the_one_before() -> None:
+def test_each_read_modify_write_command_sees_the_result_of_the_previous_one() -> None:
     cluster = SmallCluster(defaults=SERIALISED)
     clients = CLIENTS_EACH * len(cluster.nodes)
     assert sorted(by_all(cluster, "APPEND", "text", "x")) == list(range(1, clients + 1))
@@ -79,7 +79,7 @@ def test_each_member_is_popped_once_and_none_is_missed(add: str, take: str, size
 
 
 @pytest.mark.extended
-def test_clients_of_all_nodes_get_their_turn() -> None:
+def test_clients_of_all_nodes_make_progress_on_a_contended_key() -> None:
     cluster = SmallCluster(defaults=SERIALISED)
     done = dict.fromkeys(cluster.nodes, 0)
 
@@ -115,7 +115,7 @@ def without_conflicts() -> Session:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("add", "store"), [("SADD", "SUNIONSTORE"), ("ZADD", "ZUNIONSTORE")])
-def test_a_set_that_is_stored_over_itself_misses_nothing(add: str, store: str) -> None:
+def test_storing_a_set_into_itself_loses_no_concurrent_member(add: str, store: str) -> None:
     cluster = SmallCluster(defaults=SERIALISED)
     clients = 4 * len(cluster.nodes)
     names = [f"set{number}" for number in range(clients)]
@@ -184,7 +184,7 @@ def test_keepttl_keeps_the_ttl_of_the_replaced_value() -> None:
     assert (session.call("GET", "k"), session.call("PTTL", "k")) == (b"b", 50_000)
 
 
-def test_values_are_compared_with_others_or_with_their_digest() -> None:
+def test_conditional_commands_compare_by_value_or_by_digest() -> None:
     session = without_conflicts()
     session.call("SET", "k", "v")
     digest = session.call("DIGEST", "k")

@@ -30,7 +30,7 @@ def test_replies_keep_the_order_of_commands_whatever_order_they_are_ready_in() -
     assert session.replies() == [b"value of b", b"value of c"]
 
 
-def test_all_replies_of_a_turn_leave_in_one_write() -> None:
+def test_all_replies_of_one_loop_turn_are_sent_in_one_write() -> None:
     session = Session()
     session.receive(b"".join(command("SET", f"k{i}", i) for i in range(50)) + b"PING\r\n")
     assert len(session.transport.written) == 1
@@ -52,7 +52,7 @@ def test_a_pipeline_beyond_the_bound_waits_and_nothing_is_lost() -> None:
     assert session.connection.held_bytes == 0
 
 
-def test_values_on_their_way_in_are_bounded_in_bytes() -> None:
+def test_incoming_values_are_bounded_in_bytes() -> None:
     session = Session(memory=ClientMemory(FakeClock(), connection_bytes_max=40_000))
     session.store.mode = "held"
     session.receive(command("SET", "k", "v" * 12_000) * 10)
@@ -102,7 +102,7 @@ def test_a_client_that_never_reads_is_closed() -> None:
     assert session.transport.aborted
 
 
-def test_a_protocol_error_is_answered_in_its_place_and_closes() -> None:
+def test_a_protocol_error_is_answered_in_order_and_closes_the_connection() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(command("GET", "a") + b"*1\r\n$1000000000\r\n" + command("PING"))
@@ -132,7 +132,7 @@ def test_quit_and_end_of_file_close_after_the_replies() -> None:
         assert session.transport.closed
 
 
-def test_end_of_file_without_replies_due_closes_at_once() -> None:
+def test_end_of_file_closes_immediately_if_no_reply_is_pending() -> None:
     session = Session()
     session.connection.eof_received()
     assert session.transport.closed
@@ -206,7 +206,7 @@ def test_a_large_value_over_a_slow_line_may_take_its_time() -> None:
     assert not session.transport.closed
 
 
-def test_a_partial_command_after_whole_ones_starts_its_own_clock() -> None:
+def test_a_partial_command_after_complete_ones_gets_its_own_timeout() -> None:
     session = Session()
     session.receive(b"PING\r\nPI")
     for _ in range(6):
@@ -216,7 +216,7 @@ def test_a_partial_command_after_whole_ones_starts_its_own_clock() -> None:
     assert session.replies() == [b"PONG"] * 7
 
 
-def test_nothing_but_authentication_is_possible_before_it() -> None:
+def test_only_authentication_commands_are_accepted_before_login() -> None:
     session = Session(password="secret")
     for arguments in (["GET", "k"], ["PING"], ["CLUSTER", "SLOTS"], ["KV.PUT", "k", "v"], ["COMMAND"]):
         assert session.error(*arguments) == "NOAUTH Authentication required."
@@ -240,7 +240,7 @@ def test_an_unauthenticated_client_gets_little_memory() -> None:
     assert session.transport.closed
 
 
-def test_authentication_raises_the_bound_within_one_packet() -> None:
+def test_authentication_raises_the_size_limit_for_the_rest_of_the_same_packet() -> None:
     session = Session(password="secret")
     big = b"v" * (2 * limits.UNAUTHENTICATED_BYTES_MAX)
     session.receive(command("AUTH", "secret") + command("SET", "k", big) + command("GET", "k"))
@@ -256,7 +256,7 @@ def test_a_client_that_does_not_authenticate_is_closed() -> None:
     assert session.transport.aborted
 
 
-def test_hello_is_all_or_nothing() -> None:
+def test_a_failed_hello_changes_no_connection_setting() -> None:
     session = Session(password="secret")
     assert session.error("HELLO", 3).startswith("NOAUTH")
     assert session.error("HELLO", 3, "AUTH", "default", "wrong").startswith("WRONGPASS")
@@ -272,7 +272,7 @@ def test_hello_is_all_or_nothing() -> None:
     assert dict(zip(greeting[::2], greeting[1::2], strict=True))[b"proto"] == 2
 
 
-def test_hello_does_not_change_replies_that_are_on_their_way() -> None:
+def test_hello_does_not_change_the_protocol_of_pending_replies() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(command("GET", "a") + command("HELLO", 3) + command("GET", "b"))
@@ -295,7 +295,7 @@ def test_a_browser_cannot_be_made_to_send_commands() -> None:
         assert session.store.requests == []
 
 
-def test_failures_say_what_became_of_the_request() -> None:
+def test_error_replies_say_whether_the_request_was_applied() -> None:
     session = Session()
     session.store.fail_next = [
         Failure("caller", "w=5 is above n=3"),

@@ -23,7 +23,7 @@ ORDERED = [(("RPUSH", "b", "a"), ("LRANGE", 0, -1)), (("XADD", "1-1", "f", "v"),
 @pytest.mark.parametrize(
     ("bucket", "cases"), [(WRITABLE, EVERYWHERE), (SERIALISED, EVERYWHERE + ORDERED)], ids=["siblings", "none"]
 )
-def test_each_type_moves_to_another_cluster(bucket, cases):
+def test_dump_and_restore_move_each_type_to_another_cluster(bucket, cases):
     source, target = Clients().client(), Clients(defaults=bucket).client()
     for (write, *written), (read, *options) in cases:
         source.call(write, write, *written)

@@ -27,7 +27,7 @@ def expiries(client: Client, key: str) -> dict[bytes, tuple[bytes, int]]:
 
 
 @SIZES
-def test_an_expired_field_is_absent_forevery_command(size):
+def test_an_expired_field_is_absent_for_every_command(size):
     clients = Clients()
     client = clients.client()
     fill(client, size, prefix="stays")
@@ -48,7 +48,7 @@ def test_an_expired_field_is_absent_forevery_command(size):
 
 
 @SIZES
-def test_a_hash_ends_with_its_last_field(size):
+def test_a_hash_is_deleted_when_its_last_field_expires(size):
     clients = Clients()
     client = clients.client()
     fill(client, size, "PX", 1_000)
@@ -60,7 +60,7 @@ def test_a_hash_ends_with_its_last_field(size):
 
 
 @pytest.mark.parametrize("size", [4, 60, 300, pytest.param(1_500, marks=pytest.mark.extended)])
-def test_copies_keep_the_ttls(size):
+def test_copying_a_hash_keeps_its_field_ttls(size):
     client = Clients().client()
     fill(client, size, "EX", 100)
     fill(client, 2, prefix="stays")
@@ -124,7 +124,7 @@ def test_an_index_forgets_an_expired_field():
 
 
 @pytest.mark.parametrize("size", [4, 1_100])
-def test_other_buckets_refuse_ttls_of_fields(size):
+def test_always_writable_buckets_refuse_field_ttls(size):
     client = Clients().client()
     client.call("KV.BUCKET", "plain", "conflicts=siblings", "r=1", "w=1")
     fill(client, size, "EX", 100)

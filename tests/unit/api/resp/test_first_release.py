@@ -30,7 +30,7 @@ def row_after(*lines: str, presumed: int = first_release.UNKNOWN) -> list[object
     ],
     ids=" | ".join,
 )
-def test_the_first_releases_client_gets_three_elements(lines: tuple[str, ...]) -> None:
+def test_the_first_releases_client_gets_three_element_replies(lines: tuple[str, ...]) -> None:
     assert len(row_after(*lines)) == 3
 
 
@@ -49,7 +49,7 @@ def test_the_first_releases_client_gets_three_elements(lines: tuple[str, ...]) -
     ],
     ids=" | ".join,
 )
-def test_other_clients_get_four_elements(lines: tuple[str, ...]) -> None:
+def test_newer_clients_get_four_element_replies(lines: tuple[str, ...]) -> None:
     assert len(row_after(*lines)) == 4
 
 
@@ -65,11 +65,11 @@ def test_other_clients_get_four_elements(lines: tuple[str, ...]) -> None:
         (("HELLO 3", "KV.GET k"), 4),
     ],
 )
-def test_a_node_that_presumes_the_first_release_sends_three_unless_it_learns_otherwise(lines, elements) -> None:
+def test_a_node_set_for_first_release_clients_sends_three_elements_unless_a_client_is_newer(lines, elements) -> None:
     assert len(row_after(*lines, presumed=first_release.PRESUMED_FIRST)) == elements
 
 
-def test_an_upgraded_cluster_keeps_the_names_of_the_first_release() -> None:
+def test_an_upgraded_cluster_keeps_the_key_naming_of_the_first_release() -> None:
     clients = Clients(3)
     ports = clients.cluster.ports[1]
     clients.servers[1] = RespServer(clients.cluster.nodes[1], ports, ports, first_release_names=True)

@@ -42,7 +42,7 @@ def test_libraries_survive_a_restart_whatever_the_default_bucket_is():
     assert answer(clients.client(), "FCALL", "shop", 0, "back") == b"back"
 
 
-def test_libraries_are_not_among_the_keys():
+def test_function_libraries_do_not_appear_in_key_listings():
     client = Clients().client()
     answer(client, "FUNCTION", "LOAD", library("return redis.call('INCR', keys[1])"))
     assert client.together(("MULTI",), ("FCALL", "shop", 1, "n"), ("INCR", "n"), ("EXEC",))[-1] == [1, 2]
@@ -51,7 +51,7 @@ def test_libraries_are_not_among_the_keys():
     assert answer(client, "FCALL", "shop", 1, "n") == 1
 
 
-def test_changes_need_the_right_to_their_bucket_and_calls_have_the_rights_of_the_caller():
+def test_changing_functions_needs_a_right_and_calls_run_with_the_callers_rights():
     clients = Clients()
     clients.servers[1].logins.renew({"app": user(write=("carts",)), "dev": user(write=("redis-functions",))})
     app, dev = clients.client(), clients.client()
@@ -65,7 +65,7 @@ def test_changes_need_the_right_to_their_bucket_and_calls_have_the_rights_of_the
     assert app.call("FCALL", "shop", 0, "other:n").startswith("NOPERM")
 
 
-def test_a_dump_moves_to_another_cluster():
+def test_function_dump_and_restore_move_libraries_to_another_cluster():
     source, target = Clients().client(), Clients().client()
     answer(source, "FUNCTION", "LOAD", library("return '\xe9'").encode("latin-1"))
     answer(target, "FUNCTION", "LOAD", library("return 2", "other"))
@@ -81,7 +81,7 @@ def test_a_dump_moves_to_another_cluster():
         assert answer(target, "FUNCTION", "RESTORE", wrong, "FLUSH").startswith("ERR")
 
 
-def test_other_data_in_the_key_is_reported_and_can_be_flushed():
+def test_invalid_data_in_the_function_key_is_reported_and_can_be_flushed():
     client = Clients().client()
     client.call("HSET", "redis-functions:libraries", "f", "v")
     assert "FUNCTION FLUSH" in client.call("FCALL", "shop", 0)

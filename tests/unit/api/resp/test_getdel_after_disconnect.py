@@ -42,7 +42,7 @@ def test_a_getdel_that_reaches_its_coordinator_late_removes_nothing(creation, ta
     assert flat(cluster.call(cluster.second, on_key(take))) == wanted
 
 
-def test_a_getdel_that_has_lost_its_value_to_another_does_not_take_the_next() -> None:
+def test_a_getdel_that_loses_a_race_does_not_take_the_next_value() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "GETDEL @")
@@ -54,7 +54,7 @@ def test_a_getdel_that_has_lost_its_value_to_another_does_not_take_the_next() ->
     assert cluster.call(cluster.second, on_key("wait 3000; GET @")) == b"next"
 
 
-def test_a_getdel_in_doubt_is_not_completed_for_a_client_that_has_left() -> None:
+def test_a_getdel_with_an_unknown_outcome_is_not_completed_for_a_disconnected_client() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
     hold_back(cluster, cluster.fallback, TakePrepareReply)
@@ -69,7 +69,7 @@ def test_a_getdel_in_doubt_is_not_completed_for_a_client_that_has_left() -> None
     assert cluster.call(cluster.second, on_key("wait 3000; GET @")) == b"5"
 
 
-def test_a_client_that_has_only_closed_its_side_gets_the_value_of_a_getdel_in_doubt() -> None:
+def test_a_half_closed_client_gets_the_value_of_a_getdel_whose_outcome_was_unknown() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "GETDEL @")
@@ -80,7 +80,7 @@ def test_a_client_that_has_only_closed_its_side_gets_the_value_of_a_getdel_in_do
     assert str(reply).startswith("UNKNOWN") and str(reply).endswith("; taken=job")
 
 
-def test_a_getdel_that_has_waited_for_its_register_removes_nothing() -> None:
+def test_a_getdel_whose_client_disconnects_while_it_waits_removes_nothing() -> None:
     cluster = TaggedCluster("conflicts=none")
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     let_go = hold_back(cluster, cluster.fallback, ForwardGet)

@@ -10,7 +10,7 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.isolated_sessions import Clients
 
 
-def test_the_commands_on_one_key_are_one_write() -> None:
+def test_a_transactions_commands_on_one_key_become_one_write() -> None:
     clients = Clients(3)
     client, other = clients.client(1), clients.client(2)
     batch = (("MULTI",), ("SET", "k", 1), ("INCR", "k"), ("EXPIRE", "k", 100), ("GET", "k"), ("EXEC",))
@@ -142,7 +142,7 @@ def test_a_transaction_has_the_same_effect_as_its_commands_alone(ttl: int) -> No
         (("RPUSH", "k", "a"), ("RPUSH", "k", "b"), ("RPOP", "k")),
     ],
 )
-def test_adding_and_removing_an_element_is_a_write(
+def test_adding_and_then_removing_an_element_counts_as_a_write_for_watch(
     first: tuple[Any, ...], add: tuple[Any, ...], remove: tuple[Any, ...]
 ) -> None:
     clients = Clients(defaults=BucketProperties(conflicts="none", strict=True, ttl=100))
@@ -170,7 +170,7 @@ def test_adding_and_removing_an_element_is_a_write(
         ("KV.PUT", "k", 1, "IF", "ABSENT"),
     ],
 )
-def test_a_node_that_does_not_serve_cannot_tell_the_kind_of_a_bucket(command: tuple[Any, ...]) -> None:
+def test_a_node_that_is_not_ready_refuses_commands_that_depend_on_the_bucket_kind(command: tuple[Any, ...]) -> None:
     clients = Clients(defaults=BucketProperties())
     assert clients.client().call(*command).startswith("ERR")
     clients.cluster.nodes[1].view.serves = False

@@ -88,7 +88,7 @@ def test_a_pipeline_does_what_its_commands_do_one_after_the_other(
     assert outcome(session, lines, replies) == expected
 
 
-def test_commands_on_other_keys_do_not_wait() -> None:
+def test_commands_on_different_keys_do_not_wait_for_each_other() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(b"".join([command("SET", f"k{n}", "v") + command("EXPIRE", f"k{n}", 100) for n in range(100)]))
@@ -134,7 +134,7 @@ def test_increments_run_together() -> None:
     assert session.replies() == [*range(1, 51), 48, b"48.5"]
 
 
-def test_many_sets_of_a_key_take_two_puts() -> None:
+def test_many_pipelined_sets_of_one_key_are_coalesced_into_two_puts() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(b"".join([command("SET", "k", n) for n in range(1000)]))
@@ -145,7 +145,7 @@ def test_many_sets_of_a_key_take_two_puts() -> None:
     assert [request.value for request in session.store.requests] == [b"0", b"999"]
 
 
-def test_a_set_that_was_not_run_shares_the_failure_of_the_one_that_replaced_it() -> None:
+def test_a_coalesced_set_shares_the_failure_of_the_set_that_replaced_it() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(b"".join([command("SET", "k", n) for n in range(3)]))
@@ -207,7 +207,7 @@ def test_waiting_for_earlier_commands_has_a_time_limit() -> None:
     assert session.store.held == []
 
 
-def test_a_reply_has_the_protocol_version_of_its_command() -> None:
+def test_a_reply_uses_the_protocol_version_from_when_its_command_was_sent() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(command("DEL", "k") + command("GET", "k") + command("HELLO", 3) + command("GET", "k"))

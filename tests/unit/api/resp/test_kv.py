@@ -64,7 +64,7 @@ def test_a_write_whose_condition_is_not_met_is_answered_like_a_get() -> None:
     assert session.call("KV.DEL", "b:k", "IF", "PRESENT")[1] == []
 
 
-def test_without_siblings_a_context_is_a_condition() -> None:
+def test_a_context_acts_as_a_condition_in_a_conflicts_none_bucket() -> None:
     session = Session()
     session.store.data.buckets = BucketTable().changed(b"b", {"conflicts": "none"})
     absent = session.call("KV.GET", "b:k")[0]
@@ -84,7 +84,7 @@ def test_a_typed_value_is_put_under_a_condition() -> None:
     assert session.call("KV.PUT", "b:k", '["c"]', *kind, "IF", first)[1][0][0] == b'["b"]'
 
 
-def test_equal_operation_ids_are_equal_and_others_are_not() -> None:
+def test_operation_ids_are_equal_exactly_if_their_text_is_equal() -> None:
     session = Session()
     for operation in ("a", "a", "b"):
         session.call("KV.PUT", "k", "v", "OP", operation)
@@ -176,7 +176,7 @@ def test_keys_are_paged() -> None:
     assert session.store.requests[-1] == KeysRequest(b"carts", b"user", 3, b"user5\0".hex())
 
 
-def test_documents_are_json() -> None:
+def test_admin_documents_are_returned_as_json() -> None:
     session = Session()
     assert json.loads(session.call("KV.WHERE", "carts:alice")) == {"bucket": "carts", "key": "alice"}
     assert json.loads(session.call("KV.STATUS")) == {"members": 3}
@@ -224,7 +224,7 @@ def test_the_defaults_are_shown_and_set() -> None:
     assert "unknown bucket property" in str(session.call("KV.DEFAULTS", "colour=red"))
 
 
-def test_every_limit_of_a_key_is_reachable() -> None:
+def test_keys_and_values_at_each_size_limit_are_accepted() -> None:
     session = Session()
     name = "b" * limits.BUCKET_NAME_BYTES_MAX + ":" + "k" * limits.KEY_BYTES_MAX
     session.call("KV.PUT", name, "v")

@@ -74,7 +74,7 @@ def counted(clients: Clients, bucket: bytes = b"") -> int | None:
     return clients.cluster.call(partial(clients.cluster.nodes[1].count_keys, request))
 
 
-def test_replicas_count_each_live_key_once_and_leave_it_to_a_listing_while_they_lack_writes() -> None:
+def test_replicas_count_each_live_key_once_or_fall_back_to_a_listing_if_they_lack_writes() -> None:
     clients = Clients(4, ALWAYS_WRITABLE)
     client, cluster = filled(clients), clients.cluster
     client.together(("DEL", "carts:1", "carts:2"), ("PEXPIRE", "stock:1", 1), ("HSET", "small:b", "f", 1))
@@ -112,7 +112,7 @@ def test_a_write_after_a_flush_survives_on_the_other_side_of_a_partition() -> No
 
 
 @pytest.mark.parametrize("command", ["FLUSHDB", "FLUSHALL"])
-def test_a_flush_spares_read_only_buckets_a_running_load_and_the_keys_for_a_rollback(command: str) -> None:
+def test_a_flush_spares_read_only_buckets_running_loads_and_rollback_data(command: str) -> None:
     clients = Clients(1)
     client, node = filled(clients), clients.cluster.nodes[1]
 

@@ -42,7 +42,7 @@ def test_each_write_is_checked_by_its_own_age_when_many_are_read_together() -> N
         assert [request.timeout_ms for request in client.store.requests] == [1, LIMIT_MS], "others get what is left"
 
 
-def test_the_time_that_a_write_waits_for_its_turn_counts() -> None:
+def test_time_spent_queued_counts_towards_a_writes_age() -> None:
     client = Client()
     client.connection.unordered = False
     client.store.mode = "held"
@@ -75,5 +75,5 @@ def test_a_write_without_a_send_time_is_never_late(timeout: tuple[Any, ...]) -> 
 
 
 @pytest.mark.parametrize("limit", ["100@", "100@-1", "100@x", "@5", "100@5@5", "100@" + "9" * 19])
-def test_a_malformed_time_of_sending_is_refused(limit: str) -> None:
+def test_a_malformed_send_time_is_refused(limit: str) -> None:
     assert Session().error("KV.PUT", "k", "v", "TIMEOUT", limit).startswith("ERR ")

@@ -160,7 +160,7 @@ def test_a_script_reads_a_large_collection_without_pauses() -> None:
 
 
 @pytest.mark.parametrize("lifetime", [("PERSIST",), ("EXPIRE", 1_000)])
-def test_a_trim_that_keeps_little_keeps_the_lifetime(lifetime: tuple[object, ...]) -> None:
+def test_a_trim_that_keeps_few_elements_keeps_the_ttl(lifetime: tuple[object, ...]) -> None:
     client = Clients().client()
     client.call("RPUSH", "list", *range(600))
     client.call("ZADD", "ranks", *[number for number in range(600) for _ in range(2)])
@@ -173,7 +173,7 @@ def test_a_trim_that_keeps_little_keeps_the_lifetime(lifetime: tuple[object, ...
     assert client.together(("PEXPIRETIME", "list"), ("PEXPIRETIME", "ranks")) == expiries
 
 
-def test_a_pattern_that_almost_matches_everywhere() -> None:
+def test_a_pattern_that_almost_matches_everywhere_does_not_stall_the_node() -> None:
     """Byte by byte in Python, this takes minutes."""
     glob = compile_glob(b"*" + b"a" * 2_000 + b"b*")
     assert not any(matches(glob, b"a" * 4_000) for _ in range(100))
@@ -183,7 +183,9 @@ def test_a_pattern_that_almost_matches_everywhere() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(("owner", "name"), [(Line, "add"), (Line, "remove"), (blocked.BlockedClient, "_attempt")])
 @pytest.mark.sources
-def test_a_client_waits_for_many_keys_in_steps(owner: type, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_blocking_pop_on_many_keys_registers_them_in_steps(
+    owner: type, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     clients, steps, method = Clients(), [0], getattr(owner, name)
 
     def counted(*arguments: Any) -> None:
@@ -204,7 +206,9 @@ def test_a_client_waits_for_many_keys_in_steps(owner: type, name: str, monkeypat
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("at", [0, 5, -1])
 @pytest.mark.sources
-def test_clients_that_wait_in_steps_get_each_element_once(size: int, at: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clients_blocked_on_many_keys_get_each_element_once(
+    size: int, at: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(blocked, "_LINES_PER_STEP", 1)
     clients, keys = Clients(size), KEYS[:12]
     workers = [clients.client() for _ in range(4)]
@@ -245,13 +249,13 @@ def test_the_size_of_a_large_sample_is_added_up_in_steps(monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize("word", ["and", "or", "elseif", "break"])
-def test_only_whole_words_count_as_the_branches_of_a_script(word: str) -> None:
+def test_only_whole_keywords_count_as_branches_in_a_script(word: str) -> None:
     client = Clients().client()
     assert client.call("EVAL", "return 1 --" + f" x{word} {word}x _{word} ({word})" * 8_000, 0) == 1
     assert "at most 8000" in client.call("EVAL", "return 1 or 2 --" + f" {word}" * 8_000, 0)
 
 
-def test_the_checks_and_the_plan_of_a_multi_parse_few_names_between_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planning_a_large_multi_yields_after_every_few_key_names(monkeypatch: pytest.MonkeyPatch) -> None:
     clients = Clients()
     clients.servers[1].logins.renew({"ann": user(write=("carts",))})
     clients.servers[1].database.transaction_keys_max = 10_000

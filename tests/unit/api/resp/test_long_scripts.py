@@ -65,7 +65,7 @@ def test_many_due_jobs_are_promoted_once(nodes: int) -> None:
 
 
 @pytest.mark.slow
-def test_slow_rivals_do_not_stop_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_scripts_on_the_same_key_do_not_starve_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each run and each commit takes longer than the reservation of a small transaction lasts."""
     clients = Clients(3)
     workers = [clients.client(node) for node in (1, 2, 3)]
@@ -115,7 +115,7 @@ def test_others_wait_for_a_slow_script_and_continue_after_it(monkeypatch: pytest
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("nodes", [1, 5])
-def test_many_undeclared_keys_take_few_runs(nodes: int) -> None:
+def test_a_script_with_many_undeclared_keys_needs_few_reruns(nodes: int) -> None:
     clients = Clients(nodes)
     client, database = clients.client(), clients.servers[1].database
     assert answer(client, "EVAL", "for n = 1, 200 do redis.call('SET', 'k' .. n, n) end return 1", 0) == 1
@@ -138,7 +138,7 @@ def test_a_few_undeclared_keys_need_no_rerun_unless_the_local_copy_is_stale() ->
 
 
 @pytest.mark.parametrize("astray", ["redis.call('GET', 'plain:k')", "for n = 1, 1e9 do redis.call('GET', n) end"])
-def test_a_wrong_guess_does_not_fail_a_script(astray: str) -> None:
+def test_a_wrong_guess_of_an_undeclared_keys_value_does_not_fail_a_script(astray: str) -> None:
     clients = Clients()
     clients.cluster.nodes[1].transactions().read_speculatively = lambda key: None  # So missing keys count as absent.
     client = clients.client()
@@ -171,7 +171,7 @@ def test_other_scripts_run_during_a_long_one_and_see_nothing_of_it(monkeypatch: 
 
 
 @pytest.mark.slow
-def test_more_long_scripts_than_a_node_runs_together_wait() -> None:
+def test_long_scripts_beyond_the_concurrency_limit_wait() -> None:
     clients = Clients()
     everyone = [clients.client() for _ in range(limits.LONG_SCRIPTS_MAX + 2)]
     for number, client in enumerate(everyone):
@@ -187,7 +187,7 @@ def test_a_long_script_that_fails_keeps_its_writes_as_in_redis() -> None:
 
 
 @pytest.mark.extended
-def test_a_long_script_in_a_transaction_and_another_database() -> None:
+def test_a_long_script_works_in_a_transaction_and_in_another_database() -> None:
     client = Clients().client()
     script = COUNT + "redis.call('SELECT', 1) return redis.call('INCR', KEYS[1])"
     batch = (("MULTI",), ("INCR", "n"), ("EVAL", script, 1, "n"), ("INCR", "n"), ("EXEC",))
@@ -242,7 +242,7 @@ def test_a_long_script_cannot_fill_the_memory_with_short_commands(monkeypatch: p
     assert answer(client, "EVAL", script, 20, "n", *["same"] * 19) == 1
 
 
-def test_guesses_take_no_more_memory_than_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_guessed_values_take_no_more_memory_than_real_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     client, guessed, read_speculatively = Clients().client(), [], lookahead.Lookahead._read_speculatively
     client.together(*[("SET", f"k{number}", "x" * 1_000) for number in range(100)])
     client.connection.server.database.transaction_bytes_max = 10_000
@@ -265,7 +265,9 @@ def test_guesses_take_no_more_memory_than_reads(monkeypatch: pytest.MonkeyPatch)
         "local _ = setmetatable({}, {__index = work}).x",
     ],
 )
-def test_a_script_pauses_wherever_it_computes(wrapped: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_script_yields_the_event_loop_in_any_kind_of_computation(
+    wrapped: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     pauses, pause = [], ScriptCalls.pause
     monkeypatch.setattr(ScriptCalls, "pause", lambda self: pauses.append(1) or pause(self))
     work = "local function work() for _ = 1, 50000 do end redis.call('SET', KEYS[1], 'done') end "

@@ -29,7 +29,7 @@ def small_state(monkeypatch):
     return sandbox.LuaSandbox(512 * KIB)
 
 
-def test_a_full_lua_state_refuses_further_scripts(small_state):
+def test_a_lua_state_at_its_memory_limit_refuses_further_scripts(small_state):
     kept = []
     with pytest.raises(CallerError, match="not enough memory"):
         for number in range(100):
@@ -47,7 +47,7 @@ def test_a_full_lua_state_refuses_further_scripts(small_state):
     ],
     ids=["large argument", "many arguments", "large reply"],
 )
-def test_data_that_does_not_fit_ends_only_the_script(small_state, body, arguments):
+def test_data_that_exceeds_lua_memory_fails_only_the_script(small_state, body, arguments):
     outcome = small_state.run(small_state.compile(body), NOTHING._replace(arguments=arguments), reply)
     assert outcome[:2] == (False, b"ERR not enough memory")
 
@@ -135,7 +135,7 @@ def test_a_script_that_does_not_compile_is_not_kept():
     assert client.call("SCRIPT", "EXISTS", hashlib.sha1(b"if then").hexdigest()) == [0]
 
 
-def test_a_state_is_freed_without_a_collection():
+def test_a_lua_state_is_freed_without_garbage_collection():
     gc.disable()
     try:
         state = sandbox.LuaSandbox()
@@ -155,7 +155,7 @@ def test_other_nodes_compile_a_script_only_to_run_it(monkeypatch):
     assert clients.client(2).call("EVALSHA", digest, 0) == 7
 
 
-def test_a_user_without_rights_cannot_change_the_cache():
+def test_a_user_without_rights_cannot_change_the_script_cache():
     clients = Clients()
     admin, nobody, reader = clients.client(), clients.client(), clients.client()
     clients.servers[1].logins.renew({"nobody": user(), "reader": user(read=("carts",))})
@@ -181,7 +181,7 @@ def test_runaway_recursion_is_reported_at_the_line_of_the_script():
         "return cmsgpack.unpack('\\220\\255\\255' .. ('\\144'):rep(65535))",
     ],
 )
-def test_a_conversion_that_does_not_fit_ends_only_the_script(small_state, body):
+def test_a_result_conversion_that_exceeds_memory_fails_only_the_script(small_state, body):
     assert small_state.run(small_state.compile(body.encode()), NOTHING, reply)[:2] == (False, b"ERR not enough memory")
 
 

@@ -45,7 +45,7 @@ def calls(limit: bytes | None):
 
 
 @pytest.mark.parametrize("limit", [b"0", b"12"])
-def test_random_patterns_match_as_in_c(limit):
+def test_random_patterns_match_as_in_the_c_implementation(limit):
     random, in_c, in_lua, compared = Random(1), calls(None), calls(limit), 0
     for _ in range(400):
         items = [random.choice(ITEMS) + random.choice((b"", b"", b"*", b"+", b"-", b"?")) for _ in range(3)]
@@ -62,7 +62,7 @@ def test_random_patterns_match_as_in_c(limit):
 
 
 @pytest.mark.parametrize("pattern", [b"%", b"[a", b"[]", b"(a", b"a)", b"%b(", b"%fa", b"%1", b"(a%1)", b"()" * 33])
-def test_a_malformed_pattern_gives_the_same_error(pattern):
+def test_a_malformed_pattern_gives_the_same_error_as_the_c_implementation(pattern):
     errors = []
     for limit in (None, b"0"):
         with pytest.raises(lua51.LuaError) as raised:

@@ -136,7 +136,7 @@ def test_slots_follow_the_owners_that_serve_reads() -> None:
 
 
 @pytest.mark.parametrize("number", [1, 4])
-def test_a_node_knows_its_own_id_before_it_is_read_and_after_it_has_left(number: int) -> None:
+def test_a_node_reports_its_own_id_while_joining_and_after_leaving(number: int) -> None:
     session = Session()
     session.store.number = number
     ring = changing(session)

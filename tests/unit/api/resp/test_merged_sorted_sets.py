@@ -70,7 +70,7 @@ def test_a_member_that_one_side_adds_again_survives_its_removal(clients: Clients
     assert clients.on_both("ZRANGE", "board", 0, -1, "WITHSCORES") == [b"kept", b"3", b"both", b"5"]
 
 
-def test_points_that_one_side_adds_survive_a_removal(clients: Clients) -> None:
+def test_a_score_increment_on_one_side_survives_a_removal_on_the_other(clients: Clients) -> None:
     """The removal takes what its side has seen: the score before the partition."""
     clients.call(LEFT, "ZADD", "board", 100, "ada")
     clients.part()
@@ -80,7 +80,7 @@ def test_points_that_one_side_adds_survive_a_removal(clients: Clients) -> None:
     assert clients.on_both("ZSCORE", "board", "ada") == b"5"
 
 
-def test_the_later_of_two_scores_stays_with_what_was_added_to_either(clients: Clients) -> None:
+def test_the_later_of_two_scores_wins_and_keeps_the_increments_of_both_sides(clients: Clients) -> None:
     clients.part()
     clients.call(RIGHT, "ZADD", "board", 900, "ada")
     clients.call(RIGHT, "ZINCRBY", "board", 1, "ada")
@@ -89,7 +89,7 @@ def test_the_later_of_two_scores_stays_with_what_was_added_to_either(clients: Cl
     assert clients.on_both("ZSCORE", "board", "ada") == b"11"
 
 
-def test_opposite_infinities_have_a_score(clients: Clients) -> None:
+def test_merging_opposite_infinities_gives_a_valid_score(clients: Clients) -> None:
     clients.call(LEFT, "ZADD", "board", 0, "ada", 1, "grace")
     clients.part()
     clients.call(LEFT, "ZINCRBY", "board", inf, "ada")

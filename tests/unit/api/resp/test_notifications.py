@@ -88,7 +88,7 @@ def test_a_large_hash_announces_each_expiry_of_a_field() -> None:
 
 @pytest.mark.extended
 @BOTH_KINDS
-def test_expiries_outlast_a_failure_and_a_restart_and_moved_keys_are_silent(conflicts: Any) -> None:
+def test_expiry_events_survive_a_failure_and_a_restart_and_moved_keys_publish_none(conflicts: Any) -> None:
     cluster = Servers(conflicts, anti_entropy=True)
     listener, writer = subscriber(cluster), cluster.client(1)
     for number in range(30):
@@ -104,7 +104,7 @@ def test_expiries_outlast_a_failure_and_a_restart_and_moved_keys_are_silent(conf
     assert listener.events() == []
 
 
-def test_a_replica_that_missed_a_new_ttl_announces_nothing() -> None:
+def test_a_replica_that_missed_a_new_ttl_publishes_no_expiry_event() -> None:
     cluster = Servers("siblings")
     listener, writer = subscriber(cluster, "Ex"), cluster.client(1)
     for number in range(12):
@@ -133,7 +133,7 @@ def test_nothing_is_kept_or_sent_after_the_last_subscriber_has_left() -> None:
     assert not any(server.announces for server in cluster.servers.values())
 
 
-def test_the_setting_applies_to_all_nodes_and_is_checked() -> None:
+def test_the_notification_setting_is_validated_and_applies_to_all_nodes() -> None:
     cluster = Servers()
     client = cluster.client(1, "CONFIG SET Notify-Keyspace-Events KEA")
     assert cluster.client(3).call("CONFIG GET notify-*") == [b"notify-keyspace-events", b"AKE"]

@@ -38,7 +38,7 @@ def parse(data: bytes, **bounds: int) -> list[list[bytes]]:
         (b"PI", []),
     ],
 )
-def test_requests_become_commands(data: bytes, commands: list[list[bytes]]) -> None:
+def test_valid_requests_are_parsed_into_commands(data: bytes, commands: list[list[bytes]]) -> None:
     assert parse(data) == commands
 
 
@@ -86,7 +86,7 @@ def test_the_size_limit_applies_to_each_command_separately() -> None:
     assert found == 5
 
 
-def test_arguments_are_bounded_by_number_and_by_what_they_could_hold() -> None:
+def test_arguments_are_bounded_in_number_and_in_declared_size() -> None:
     assert len(parse(command(*["a"] * 20), arguments_max=20)[0]) == 20
     with pytest.raises(ProtocolError, match="21 arguments are too many"):
         parse(command(*["a"] * 21), arguments_max=20)

@@ -98,7 +98,7 @@ def test_waiting_for_an_overloaded_node_has_a_time_limit() -> None:
     assert all(isinstance(reply, hiredis.ReplyError) for reply in session.replies())
 
 
-def test_commands_that_come_alone_or_have_a_time_limit_are_refused_immediately() -> None:
+def test_commands_that_are_not_pipelined_or_have_a_time_limit_are_refused_immediately_on_overload() -> None:
     session = Session()
     session.store.fail_next = [OVERLOADED]
     assert session.error("SET", "a", 1).startswith("OVERLOADED")
@@ -125,7 +125,7 @@ def test_waiting_commands_are_dropped_when_their_client_disconnects() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("node", [1, pytest.param(5, marks=pytest.mark.slow)])
-def test_a_slow_cluster_takes_a_long_pipeline(node: int) -> None:
+def test_a_long_pipeline_completes_on_a_slow_cluster(node: int) -> None:
     cluster = SmallCluster(size=5)
     cluster.delay_ms = dict.fromkeys(cluster.nodes, 105)
     ports = cluster.ports[node]

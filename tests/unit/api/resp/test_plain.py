@@ -83,7 +83,7 @@ def test_set_accepts_a_ttl(options: list[Any], milliseconds: int) -> None:
 
 
 @pytest.mark.parametrize("option", ["EX", "px", "Ex", "EXAT", "GET"])
-def test_set_reads_a_lifetime_alike_with_and_without_other_options(option: str) -> None:
+def test_set_parses_a_ttl_the_same_way_with_and_without_other_options(option: str) -> None:
     """With one option, SET takes a shorter path."""
     for amount in ["1", "999999999", "9999999999", "0", "007", "-1", "+1", "1_0", "1.5", " 1", ""]:
         alone, with_get = Session(), Session()
@@ -93,7 +93,7 @@ def test_set_reads_a_lifetime_alike_with_and_without_other_options(option: str) 
 
 
 @pytest.mark.parametrize("before", [["DEL", "k"], ["SET", "k", 2**63 - 2], ["SET", "k", "x"], ["HSET", "k", "f", "v"]])
-def test_increments_and_hset_reply_alike_on_the_direct_and_the_general_path(before: list[Any]) -> None:
+def test_increments_and_hset_give_the_same_reply_on_the_fast_path_and_the_general_path(before: list[Any]) -> None:
     amounts = ["1", "999999999", "9999999999", "0", "007", "-1", "1.5", ""]
     fields = ["f", "", *["f" * (limits.SHORT_NAME_BYTES_MAX + more) for more in (-1, 0, 1)]]
     for arguments in (
@@ -115,7 +115,7 @@ def test_increments_and_hset_reply_alike_on_the_direct_and_the_general_path(befo
 
 
 @pytest.mark.parametrize("arguments", [["INCR", "k"], ["HSET", "k", "f", "v"], ["SET", "k", "v"]])
-def test_a_direct_write_is_repeated_only_while_its_collection_is_being_prepared(arguments: list[str]) -> None:
+def test_a_fast_path_write_is_repeated_only_while_its_collection_is_being_prepared(arguments: list[str]) -> None:
     session = Session()
     session.store.fail_next = [Failure("unknown", "may be done")]
     assert session.error(*arguments) == "UNKNOWN may be done"
@@ -229,7 +229,7 @@ def test_a_command_on_many_keys_has_a_bounded_number_in_flight() -> None:
 
 
 @pytest.mark.sources
-def test_mget_beyond_what_a_reply_may_hold_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_mget_that_exceeds_the_reply_size_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.data.types.strings.COMMAND_BYTES_MAX", 5000)
     session = Session()
     session.call("SET", "k", "v" * 1000)
@@ -237,7 +237,7 @@ def test_mget_beyond_what_a_reply_may_hold_is_refused(monkeypatch: pytest.Monkey
     assert "ask for fewer keys" in session.error("MGET", *["k"] * 6)
 
 
-def test_a_write_of_several_keys_that_fails_in_part_is_unknown() -> None:
+def test_a_multi_key_write_that_partly_fails_has_an_unknown_outcome() -> None:
     """Neither 'done' nor 'not done' would be true."""
     session = Session()
     session.store.fail_next = [FAILURE]
@@ -257,7 +257,7 @@ def _fail_second() -> Any:
     return answer
 
 
-def test_after_a_failure_no_further_keys_are_asked_for() -> None:
+def test_a_multi_key_command_requests_no_more_keys_after_a_failure() -> None:
     session = Session()
     session.store.fail_next = [FAILURE]
     session.error("MSET", *[part for i in range(10) for part in (f"k{i}", i)])
@@ -375,7 +375,7 @@ def test_failures_of_getdel_and_getset_are_reported() -> None:
         assert session.error(*arguments) == "UNKNOWN may be done", arguments
 
 
-def test_scan_walks_a_bucket_or_all() -> None:
+def test_scan_lists_one_bucket_or_all_buckets() -> None:
     session = Session()
     for i in range(25):
         session.call("SET", f"carts:user{i:02}", "v")
@@ -415,7 +415,7 @@ def test_scan_positions_are_bounded_and_the_oldest_is_forgotten() -> None:
 
 
 @pytest.mark.slow
-def test_a_scan_of_many_pages_does_not_forget_that_of_another_client() -> None:
+def test_a_long_scan_does_not_evict_another_clients_cursor() -> None:
     session = Session()
     for index in range(limits.SCAN_CURSORS_MAX + 10):
         session.call("SET", f"k{index}", "v")

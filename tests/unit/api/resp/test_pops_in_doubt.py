@@ -36,7 +36,7 @@ def begin(pop: tuple[Any, ...], done: bool, *before: str) -> tuple[TransactionCl
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("pop", [ONE_KEY, TWO_KEYS, MOVE])
 @pytest.mark.parametrize("done", [False, True])
-def test_the_element_goes_to_one_other_client_although_marks_are_gone_and_the_ring_has_changed(
+def test_an_undelivered_element_goes_to_one_other_client_after_marks_expire_and_the_ring_changes(
     pop: tuple[Any, ...], done: bool
 ) -> None:
     cluster, worker, outage = begin(pop, done)
@@ -65,7 +65,7 @@ def test_a_write_that_arrives_after_its_client_has_left_pops_nothing(pop: tuple[
     assert cluster.client(2).call("LRANGE", KEY, 0, -1) == [b"job"]
 
 
-def test_an_element_returns_after_its_client_has_got_an_unknown_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_element_is_put_back_after_its_client_got_an_unknown_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REQUEUE_MS_MAX", 500)
     cluster, worker, outage = begin(ONE_KEY, done=True)
     assert str(worker.reply()).startswith("UNKNOWN")
@@ -74,7 +74,7 @@ def test_an_element_returns_after_its_client_has_got_an_unknown_outcome(monkeypa
     assert worker.call("LRANGE", KEY, 0, -1) == [b"job"]
 
 
-def test_a_node_that_gives_up_does_not_repeat_the_element(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_that_gives_up_on_a_pop_does_not_duplicate_the_element(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REQUEUE_MS_MAX", 500)
     monkeypatch.setattr(limits, "ABANDONED_POP_MS_MAX", 1_000)
     cluster, worker, outage = begin(ONE_KEY, done=False)
@@ -141,7 +141,7 @@ def test_a_client_that_closes_its_side_after_a_pop_gets_the_element() -> None:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("pop", ["LPOP", "RPOP"])
-def test_many_elements_return_in_their_order(pop: str) -> None:
+def test_many_undelivered_elements_are_put_back_in_order(pop: str) -> None:
     jobs = [b"%d" % number for number in range(200)]
     cluster, worker, outage = begin((pop, KEY, 150), True, f"RPUSH {KEY} {b' '.join(jobs).decode()}")
     worker.hang_up()
@@ -150,7 +150,7 @@ def test_many_elements_return_in_their_order(pop: str) -> None:
     assert cluster.client(2).call("LRANGE", KEY, 0, -1) == jobs
 
 
-def test_entries_of_a_stream_return_to_their_group() -> None:
+def test_undelivered_stream_entries_return_to_their_consumer_group() -> None:
     read = ("XREADGROUP", "GROUP", "g", "c", "NOACK", "STREAMS", KEY, ">")
     cluster, worker, outage = begin(read, True, f"XADD {KEY} 1-1 name job", f"XGROUP CREATE {KEY} g 0")
     worker.hang_up()
@@ -221,7 +221,7 @@ def test_other_transactions_wait_only_for_their_time_limit(done: bool, outage_ms
     assert worker.call("MGET", "b:one", "b:two") == [b"1" if done or outage_ms < limits.ISOLATED_MS_MAX else None] * 2
 
 
-def test_a_transaction_that_was_not_done_still_notices_a_change_of_its_watched_key() -> None:
+def test_a_transaction_that_was_not_applied_still_detects_a_change_of_its_watched_key() -> None:
     cluster = TransactionCluster()
     other = cluster.client(2)
     other.call("RPUSH", KEY, "job", "next")

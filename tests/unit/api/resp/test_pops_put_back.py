@@ -94,7 +94,9 @@ def without_a_replica() -> tuple[TaggedCluster, int]:
 @pytest.mark.parametrize(("add", "member", "take", "size"), POPS)
 @pytest.mark.parametrize("setting", [outside_its_region, without_a_replica])
 @pytest.mark.parametrize("lost", [FarWrite, WriteReply])
-def test_a_node_that_may_not_store_the_key_repeats_the_same_versions(add, member, take, size, setting, lost) -> None:
+def test_a_node_that_cannot_store_the_key_retries_the_put_back_with_the_same_versions(
+    add, member, take, size, setting, lost
+) -> None:
     cluster, node = setting()
     cluster.call(node, on_key(f"{add} {member.format('job')}; EXPIRE @ 5000; wait 500; PING"))
     client = leave_during(cluster, node, take)
@@ -122,7 +124,7 @@ def test_a_node_that_may_not_store_the_key_repeats_the_same_versions(add, member
         ("ZADD @ 7 new", "TTL @", -1),
     ],
 )
-def test_a_write_between_the_pop_and_its_undoing_stays(origin: str, meanwhile: str, read: str, wanted: Any) -> None:
+def test_a_write_between_a_pop_and_its_put_back_survives(origin: str, meanwhile: str, read: str, wanted: Any) -> None:
     cluster = TaggedCluster("strict=true")
     node = getattr(cluster, origin)
     cluster.call(node, on_key("ZADD @ 1 job; EXPIRE @ 5000; wait 10; PING"))
@@ -206,7 +208,7 @@ def test_an_element_does_not_return_to_a_bucket_that_was_deleted(properties, add
     assert size_after(cluster, client, "EXISTS @") == (not is_deleted)
 
 
-def test_a_tombstone_stays_while_a_node_repeats_the_versions_that_it_has_replaced() -> None:
+def test_a_tombstone_is_kept_while_a_node_retries_a_put_back_that_it_replaced() -> None:
     cluster = TaggedCluster.__new__(TaggedCluster)
     options = NodeOptions(grace_ms=1_000, collect_quiet_ms=1_000, sweep_interval_ms=2_000)
     MembershipCluster.__init__(cluster, 4, options=options)
@@ -225,7 +227,7 @@ def test_a_tombstone_stays_while_a_node_repeats_the_versions_that_it_has_replace
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-def test_the_element_waits_while_its_bucket_is_read_only(conflicts: str) -> None:
+def test_a_put_back_waits_while_its_bucket_is_read_only(conflicts: str) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     transmit = cluster.transmit
@@ -255,7 +257,7 @@ def held_in_memory() -> tuple[TaggedCluster, Session, Callable[[], None]]:
     return cluster, client, lambda: setattr(cluster, "transmit", transmit)
 
 
-def test_a_change_of_conflicts_waits_for_the_element() -> None:
+def test_a_bucket_conversion_waits_for_a_pending_put_back() -> None:
     cluster, client, let_go = held_in_memory()
     send(cluster, cluster.first, "KV.BUCKET b conflicts=none")
     cluster.world.run(20_000)

@@ -241,6 +241,6 @@ def test_a_client_that_loses_the_right_to_a_channel_is_disconnected() -> None:
     assert session.transport.closed
 
 
-def test_errors_are_replies_of_their_own() -> None:
+def test_pubsub_errors_are_sent_as_separate_replies() -> None:
     reply = Session().call("SUBSCRIBE")
     assert isinstance(reply, hiredis.ReplyError) and "wrong number of arguments" in str(reply)

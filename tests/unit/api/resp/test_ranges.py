@@ -34,7 +34,7 @@ def test_ranges_honour_from_to_and_rev() -> None:
     assert session.call("KV.RANGE", "{alice}") == [b"", [b"{alice}03"]]
 
 
-def test_a_tag_can_be_in_the_name_of_the_bucket() -> None:
+def test_a_hash_tag_can_be_part_of_the_bucket_name() -> None:
     session = Session()
     for name in ("{alice}:cart", "{alice}:", "{alice}x"):
         session.call("SET", name, "v")

@@ -39,7 +39,7 @@ def test_every_command_has_a_declared_right() -> None:
     assert [entry.name for entry in on_keys if ("readonly" in entry.flags) == ("write" in entry.flags)] == []
 
 
-def test_the_lists_of_this_test_are_complete() -> None:
+def test_this_files_command_lists_cover_every_command() -> None:
     """Each command that needs an admin, whatever its arguments, is tried below."""
     for_admins = {name.upper() for name, need in NEEDS.items() if need in (Need.ADMIN, Need.ACTION)}
     assert for_admins - {words[0] for words in OPERATORS} == set()
@@ -133,7 +133,7 @@ def test_changed_rights_hold_on_open_connections() -> None:
     assert session.transport.closed
 
 
-def test_a_dropped_password_ends_its_connections_only() -> None:
+def test_removing_a_password_closes_only_the_connections_that_used_it() -> None:
     session = session_of()
     second = hashed("another password", 2)
     both, new = [*SHOP.passwords, second], [second]
@@ -279,7 +279,7 @@ def test_a_name_without_a_valid_bucket_needs_rights_to_the_default_one(name: byt
     assert [request for request in session.store.requests if isinstance(request, PutRequest | GetRequest)] == []
 
 
-def test_only_an_admin_reaches_a_staged_bucket_epoch() -> None:
+def test_only_an_admin_can_access_a_bucket_version_that_is_being_loaded() -> None:
     session = session_of()
     assert session.error("KV.PUT", "carts:a", "v", "STAGED", 7).startswith("NOPERM")
     assert session.error("KV.GET", "carts:a", "STAGED", 7).startswith("NOPERM")

@@ -181,7 +181,7 @@ def test_a_source_needs_the_right_to_read_and_a_changed_key_the_right_to_write(t
 
 @pytest.mark.parametrize("subscribe", ["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"])
 @pytest.mark.parametrize("change", ["revoked", "deleted", "another user"])
-def test_no_message_arrives_after_the_right_has_gone(subscribe: str, change: str) -> None:
+def test_no_message_is_delivered_after_the_right_to_its_channel_is_revoked(subscribe: str, change: str) -> None:
     """Also while an unanswered command keeps the connection open."""
     clients = Clients()
     logins = clients.servers[1].logins
@@ -197,14 +197,14 @@ def test_no_message_arrives_after_the_right_has_gone(subscribe: str, change: str
     assert client.transport.closed and publisher.replies() == [0]
 
 
-def test_a_pattern_belongs_to_the_bucket_that_it_matches() -> None:
+def test_a_channel_pattern_needs_the_rights_of_the_bucket_that_it_matches() -> None:
     """With its escapes, this name is too long for a bucket, and looks like one in the default bucket."""
     clients = Clients()
     clients.servers[1].logins.renew({"shop": user(read=("default",))})
     assert logged_in(clients).call("PSUBSCRIBE", "\\p" * 40 + ":*").startswith("NOPERM")
 
 
-def test_subscribers_do_not_see_the_scripts_of_others() -> None:
+def test_subscribers_cannot_see_the_scripts_of_other_users() -> None:
     clients = Clients(3)
     listener = clients.client(1)
     listener.call("SSUBSCRIBE", CHANNEL)
@@ -236,7 +236,9 @@ def test_flushall_stops_deleting_when_the_right_is_revoked() -> None:
     assert send(session, ("GET", "carts:a"))[-1] == b"1"
 
 
-def test_many_different_refusals_do_not_hide_an_address(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_flood_of_different_refusals_does_not_hide_a_clients_address_in_the_audit_log(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     caplog.set_level(logging.WARNING, "quorate.audit")
     session = Session(password="sesame")
     session.server.logins.renew(USERS)

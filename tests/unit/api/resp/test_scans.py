@@ -32,7 +32,7 @@ def clients() -> Clients:
     return clients
 
 
-def test_each_page_can_come_from_another_node(clients: Clients) -> None:
+def test_each_scan_page_can_come_from_a_different_node(clients: Clients) -> None:
     everyone = [clients.client(node) for node in (1, 2, 3)]
     assert scanned(everyone, "SCAN") == NAMES
     members = sorted(b"%d" % number for number in range(400))
@@ -40,7 +40,7 @@ def test_each_page_can_come_from_another_node(clients: Clients) -> None:
     assert scanned(everyone, "SSCAN", "set") == members
 
 
-def test_a_node_that_has_missed_a_cursor_asks_for_it(clients: Clients) -> None:
+def test_a_node_that_does_not_know_a_cursor_fetches_it_from_its_peers(clients: Clients) -> None:
     cursor, _ = clients.client(1).call("SCAN", 0, "COUNT", 5)
     expected = clients.client(1).call("SCAN", cursor, "COUNT", 100)
     clients.servers[2].scan_cursors = ScanCursors(clients.servers[2].store, 10)
@@ -59,7 +59,7 @@ def test_a_cluster_client_can_get_each_key_once(clients: Clients) -> None:
     assert all(parts) and sorted(name for part in parts for name in part) == NAMES
 
 
-def test_a_user_with_named_buckets_gets_full_pages_of_them(clients: Clients) -> None:
+def test_a_user_limited_to_some_buckets_gets_full_scan_pages(clients: Clients) -> None:
     clients.servers[1].logins.renew({"shop": user(read=("carts", "empty", "stock"))})
     client = clients.client()
     client.call("AUTH", "shop", PASSWORD)

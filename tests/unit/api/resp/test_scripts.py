@@ -32,7 +32,7 @@ def evaluate(body: str, *keys_and_arguments: Any) -> Any:
     return Clients().client().call("EVAL", body, *(keys_and_arguments or (0,)))
 
 
-def test_concurrent_scripts_lose_nothing() -> None:
+def test_concurrent_scripts_lose_no_update() -> None:
     clients = Clients(3)
     everyone = [clients.client(node) for node in (1, 2, 3) for _ in range(4)]
     for client in everyone:
@@ -71,7 +71,7 @@ def test_scripts_need_buckets_without_conflicts() -> None:
 
 
 @pytest.mark.extended
-def test_a_script_can_use_keys_that_it_has_not_announced() -> None:
+def test_a_script_can_use_undeclared_keys() -> None:
     client = Clients(3).client()
     client.call("MSET", "a", "b", "b", "c", "c", 5)
     follow = "return redis.call('INCR', redis.call('GET', redis.call('GET', KEYS[1])))"
@@ -118,7 +118,7 @@ def test_a_script_deletes_what_it_scans_over_several_pages(monkeypatch: pytest.M
     assert client.call("KEYS", "*") == [b"other:c"]
 
 
-def test_reads_without_keys_follow_the_database_of_the_script() -> None:
+def test_keyless_reads_in_a_script_use_the_scripts_database() -> None:
     client = Clients().client()
     client.together(("SET", "zero", 1), ("SELECT", 1), ("SET", "one", 1), ("SELECT", 0))
     reads = "{redis.call('DBSIZE'), redis.call('RANDOMKEY'), redis.call('KEYS', '*'), redis.call('SCAN', 0)[2]}"
@@ -128,7 +128,7 @@ def test_reads_without_keys_follow_the_database_of_the_script() -> None:
     assert client.call("EVAL_RO", others, 0) == [b"redis_version", 0]
 
 
-def test_all_names_that_a_script_lists_have_a_limit_together(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_key_names_that_a_script_lists_share_one_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     client = Clients(3).client()
     client.call("MSET", "a1", 1, "b1", 1)
     both = "return #redis.call('KEYS', 'a*') + #redis.call('KEYS', 'b*')"
@@ -164,7 +164,7 @@ def test_a_failed_script_keeps_its_earlier_writes_as_in_redis() -> None:
     assert client.call("GET", "k") == b"1"
 
 
-def test_scripts_in_transactions_take_part_in_them() -> None:
+def test_a_script_inside_multi_is_part_of_the_transaction() -> None:
     client = Clients().client()
     batch = (("SET", "k", 5), ("EVAL", COUNT, 1, "k", 2), ("INCR", "k"), ("EVAL", "return 1", 0))
     assert client.together(("WATCH", "k"), ("MULTI",), *batch, ("EXEC",))[-1] == [b"OK", 7, 8, 1]
@@ -274,7 +274,7 @@ def test_a_library_call_on_a_long_string_finishes(body: str, wanted: object) -> 
     assert evaluate(body) == wanted
 
 
-def test_usual_patterns_work_on_long_strings() -> None:
+def test_common_lua_patterns_work_on_long_strings() -> None:
     split = "local count = 0 for word in string.gmatch(ARGV[1], '([^,]+)') do count = count + 1 end return count"
     assert evaluate(split, 0, "word," * 5_000) == 5_000
     assert evaluate("return ARGV[1]:match('^%s*(.-)%s*$')", 0, "  a b  ") == b"a b"
@@ -299,7 +299,7 @@ def test_other_threads_do_not_use_up_the_time_of_a_script() -> None:
     assert sandbox.run(script, Invocation([], [], False, 0), call) == (True, b":1\r\n", 0)
 
 
-def test_random_numbers_differ_between_calls_but_not_between_the_runs_of_one() -> None:
+def test_random_numbers_differ_between_script_calls_but_not_between_reruns_of_one_call() -> None:
     client = Clients().client()
     undeclared = "local name = 'k' .. math.random(2^30) redis.call('SET', name, 1) return name"
     names = {client.call("EVAL", undeclared, 0) for _ in range(5)}

@@ -34,14 +34,14 @@ def masters(cluster, *nodes):
     return [cluster.client(node).call("SENTINEL get-master-addr-by-name mymaster") for node in nodes]
 
 
-def test_all_nodes_name_the_leader(cluster):
+def test_all_nodes_report_the_leader_as_the_sentinel_master(cluster):
     cluster.client(2, "SET k v")
     (leader,) = [number for number, node in cluster.nodes.items() if node.groups.report()["leading"]]
     assert masters(cluster, 1, 2, 3) == [address(leader)] * 3
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_the_other_nodes_announce_one_switch(cluster, fault):
+def test_the_other_nodes_announce_a_master_switch_once(cluster, fault):
     listeners = [cluster.client(node, "SUBSCRIBE +switch-master", "PSUBSCRIBE [-+]sdown") for node in (2, 3)]
     cluster.world.run(100)
     FAULTS[fault](cluster)
@@ -59,7 +59,7 @@ def test_a_master_is_replaced_as_soon_as_its_connection_breaks(cluster):
     assert masters(cluster, 2, 3) == [address(2)] * 2
 
 
-def test_a_node_that_is_cut_off_sends_its_clients_away_until_it_returns(cluster):
+def test_an_isolated_node_disconnects_its_sentinel_clients_until_it_returns(cluster):
     assert masters(cluster, 3) == [address(1)]
     client = cluster.client(1)
     cluster.isolate(1)
@@ -72,7 +72,7 @@ def test_a_node_that_is_cut_off_sends_its_clients_away_until_it_returns(cluster)
     assert masters(cluster, 1, 2, 3) == [address(1)] * 3
 
 
-def test_only_the_configured_name_is_known(cluster):
+def test_only_the_configured_master_name_is_known(cluster):
     cluster.servers[2].sentinel.name = "jobs"
     client = cluster.client(2, resp3=False)
     assert client.call("SENTINEL MASTERS") == [client.call("SENTINEL MASTER jobs")]
@@ -82,7 +82,7 @@ def test_only_the_configured_name_is_known(cluster):
         assert client.call(f"SENTINEL {wrong}").word == "ERR"
 
 
-def test_any_user_may_follow_the_master_but_not_announce_one():
+def test_any_user_may_subscribe_to_master_switches_but_not_publish_one():
     def is_allowed(user, line):
         return check_rights(Account("app", user), ALL_COMMANDS[line.split()[0]], line.split(), 0, []) is None
 

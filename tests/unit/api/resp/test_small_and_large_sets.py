@@ -32,7 +32,7 @@ def client():
         ("ZDIFF 2 small ranked", [b"other"]),
     ],
 )
-def test_the_large_collection_is_not_read(client, line, reply, monkeypatch):
+def test_combining_a_small_and_a_large_set_does_not_read_all_of_the_large_one(client, line, reply, monkeypatch):
     rows, bounded = [], members.bounded
     monkeypatch.setattr(members, "bounded", lambda found: (rows.append(row) or row for row in bounded(found)))
     assert client.call(*line.split()) == reply

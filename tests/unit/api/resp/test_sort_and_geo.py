@@ -12,7 +12,7 @@ from tests.unit.isolated_sessions import Clients
 from tests.unit.user_examples import PASSWORD, user
 
 
-def test_the_ranges_of_a_search_cover_its_area_at_the_edges_of_the_map():
+def test_the_ranges_of_a_geo_search_cover_its_area_at_the_edges_of_the_map():
     random, inside = Random(1), 0
     for _ in range(300):
         center = geo.Point(random.choice((-180, 179.99, 0, 180)), random.choice((-85.05, -60, 0, 85.05)))
@@ -51,7 +51,7 @@ def test_a_search_reads_only_the_members_near_its_area(monkeypatch):
         "GEORADIUSBYMEMBER carts:map STORE 1 km STORE stock:1",
     ],
 )
-def test_patterns_and_targets_need_the_rights_of_their_buckets(line):
+def test_sort_patterns_and_targets_need_the_rights_of_their_buckets(line):
     clients = Clients()
     clients.servers[1].logins.renew({"shop": user(write=("carts",))})
     client = clients.client()

@@ -100,7 +100,7 @@ def test_ids_grow_although_the_clock_of_a_node_is_behind() -> None:
     assert [found[0] for found in clients.client().call("XRANGE", KEY, "-", "+")] == ids
 
 
-def test_a_script_uses_streams_and_a_lifetime_ends_the_groups_too() -> None:
+def test_a_script_can_use_streams_and_a_streams_expiry_removes_its_groups() -> None:
     client = with_group(Clients(3).client())
     script = "redis.call('XADD', KEYS[1], 'MAXLEN', 1, 4, 'n', 4) return redis.call('XREAD', 'STREAMS', KEYS[1], 0)"
     assert client.together(("PEXPIRE", KEY, 500), ("EVAL", script, 1, KEY)) == [1, [[KEY.encode(), [entry(4)]]]]
@@ -109,7 +109,7 @@ def test_a_script_uses_streams_and_a_lifetime_ends_the_groups_too() -> None:
 
 
 @pytest.mark.parametrize("how", ["COPY", "RENAME", "import"])
-def test_a_copy_has_the_groups_and_their_pending_entries(how: str) -> None:
+def test_a_copied_stream_keeps_its_groups_and_pending_entries(how: str) -> None:
     client = with_group(Clients(3).client())
     before = client.call("XINFO", "STREAM", KEY, "FULL")
     if how == "import":
@@ -132,20 +132,20 @@ def test_a_copy_has_the_groups_and_their_pending_entries(how: str) -> None:
         {"entries": [], "groups": [{"name": "g", "last_id": "0", "entries_read": 1 << 70}]},
     ],
 )
-def test_an_invalid_document_is_refused(document: Any) -> None:
+def test_an_invalid_stream_document_is_refused(document: Any) -> None:
     client = Clients().client()
     assert client.call("KV.PUT", KEY, json.dumps(document), "TYPE", TYPE).startswith("ERR")
     assert client.call("EXISTS", KEY) == 0
 
 
-def test_no_command_stores_a_stream_where_it_cannot_be_used() -> None:
+def test_no_command_can_store_a_stream_in_a_bucket_that_does_not_support_it() -> None:
     client = Clients(3, BucketProperties()).client()
     assert "conflicts=none" in client.call("XADD", KEY, "*", "n", 1)
     assert "conflicts=none" in client.call("XREAD", "BLOCK", 0, "STREAMS", KEY, "$")
     assert "conflicts=none" in client.call("KV.TRANSACT", "PUT", KEY, '{"entries": []}', TYPE, -1)
 
 
-def test_a_stream_survives_a_change_of_conflicts_and_back() -> None:
+def test_a_stream_survives_a_bucket_conversion_and_its_reversal() -> None:
     clients = Clients(3)
     client = with_group(clients.client())
     before = client.call("XINFO", "STREAM", KEY, "FULL")
@@ -174,7 +174,7 @@ def test_rights_apply_to_every_stream_that_a_command_names() -> None:
         assert client.call(*command).startswith("NOPERM")
 
 
-def test_an_approximate_trim_removes_whole_hundreds() -> None:
+def test_an_approximate_trim_removes_entries_in_multiples_of_100() -> None:
     client = Clients().client()
     add(client, *range(1, 351))
     assert client.call("XTRIM", KEY, "MAXLEN", "~", 5, "LIMIT", 150) == 100
@@ -203,7 +203,7 @@ def test_large_removals_take_several_steps(
     assert client.call("XLEN", KEY) == length and client.call("XPENDING", KEY, "g")[0] == pending
 
 
-def test_xautoclaim_has_the_same_greatest_count_as_in_redis() -> None:
+def test_xautoclaim_has_the_same_maximum_count_as_in_redis() -> None:
     client = Clients().client()
     client.call("XGROUP", "CREATE", "events", "group", 0, "MKSTREAM")
     claim = ("XAUTOCLAIM", "events", "group", "me", 0, 0, "COUNT")

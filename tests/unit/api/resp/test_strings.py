@@ -14,7 +14,7 @@ DAY_MS = 86_400_000
 
 
 @pytest.mark.parametrize("arguments", [("APPEND", "k", "!"), ("SETRANGE", "k", 0, "!"), ("COPY", "k", "new")])
-def test_lifetime_and_content_type_are_kept(arguments: tuple[Any, ...]) -> None:
+def test_string_edits_keep_the_ttl_and_content_type(arguments: tuple[Any, ...]) -> None:
     session = Session()
     session.call("KV.PUT", "k", "v", "TYPE", "text/plain", "TTL", 86_400)
     session.clock.wall += 1000
@@ -24,7 +24,7 @@ def test_lifetime_and_content_type_are_kept(arguments: tuple[Any, ...]) -> None:
     assert session.call("KV.GET", changed)[1][0][1] == b"text/plain"
 
 
-def test_what_is_too_large_is_refused_before_it_is_made() -> None:
+def test_an_oversized_string_is_refused_before_it_is_allocated() -> None:
     session = Session(value_bytes_max=10)
     session.call("SET", "k", "123456")
     assert "a value has at most 10 bytes" in session.error("SETRANGE", "k", 1 << 60, "x")

@@ -40,7 +40,7 @@ def test_a_key_that_was_read_is_invalidated_once(conflicts: Any) -> None:
     assert reader.invalidated(3_000) == []
 
 
-def test_expiries_scripts_databases_and_deleted_buckets_invalidate() -> None:
+def test_expiries_scripts_flushes_and_bucket_deletes_send_invalidations() -> None:
     cluster = Servers()
     writer = cluster.client(2, "SET early 1 PX 600", "SET b:k 1")
     reader = cluster.client(1, ON, "GET early", "EVAL_RO return(redis.call('get','undeclared')) 0")
@@ -55,7 +55,7 @@ def test_expiries_scripts_databases_and_deleted_buckets_invalidate() -> None:
 
 
 @pytest.mark.parametrize(("mode", "choice", "told"), [("OPTIN", "YES", ["a", "c", "d"]), ("OPTOUT", "NO", ["b", "e"])])
-def test_caching_applies_to_the_next_command_or_transaction(mode: str, choice: str, told: list[str]) -> None:
+def test_client_caching_applies_to_the_next_command_or_transaction(mode: str, choice: str, told: list[str]) -> None:
     cluster = Servers()
     reader, caching = cluster.client(1, f"{ON} {mode}"), f"CLIENT CACHING {choice}"
     reader.send(caching, "GET a", "GET b", caching, "MULTI", "PTTL c", "GET d", "EXEC", "GET e")
@@ -64,7 +64,7 @@ def test_caching_applies_to_the_next_command_or_transaction(mode: str, choice: s
     assert reader.invalidated() == told
 
 
-def test_broadcasts_follow_prefixes_and_noloop_spares_the_writer() -> None:
+def test_broadcast_tracking_honours_prefixes_and_noloop_skips_the_writer() -> None:
     cluster = Servers()
     reader = cluster.client(1, f"{ON} BCAST PREFIX a: PREFIX b:x NOLOOP", "SET a:own 1", "MSET a:own 2 b:x 2")
     cluster.client(2, "SET a:1 1", "SET b:y 1", "SET b:x1 1")
@@ -115,7 +115,7 @@ def test_the_cache_is_emptied_if_an_invalidation_may_be_lost(loss: str, monkeypa
     assert ("all" in reader.invalidated(1_100)) == (loss == "a one-sided cut")
 
 
-def test_a_write_that_reaches_the_replicas_late_invalidates_again() -> None:
+def test_a_write_that_reaches_the_replicas_late_sends_a_second_invalidation() -> None:
     cluster = Servers("siblings", size=5)
     replicas, others = cluster.preference_list(b"k")
     reader, writer = cluster.client(replicas[0], ON), cluster.client(others[0])

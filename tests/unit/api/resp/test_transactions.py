@@ -22,7 +22,7 @@ def sent_together(session: Session, *commands: tuple[Any, ...]) -> list[Any]:
     return [as_text(reply) for reply in session.replies()]
 
 
-def test_a_batch_runs_at_exec_and_its_replies_are_an_array() -> None:
+def test_exec_runs_the_queued_commands_and_returns_their_replies_as_an_array() -> None:
     session = Session()
     assert session.call("MULTI") == b"OK"
     assert session.call("SET", "k", "v") == b"QUEUED"
@@ -33,7 +33,7 @@ def test_a_batch_runs_at_exec_and_its_replies_are_an_array() -> None:
     assert session.call("GET", "k") == b"v"
 
 
-def test_discard_drops_the_batch() -> None:
+def test_discard_drops_the_queued_commands() -> None:
     session = Session()
     assert sent_together(session, ("MULTI",), ("SET", "k", "v"), ("DISCARD",), ("GET", "k")) == [
         b"OK", b"QUEUED", b"OK", None,
@@ -42,7 +42,7 @@ def test_discard_drops_the_batch() -> None:
     assert session.error("DISCARD") == "ERR DISCARD without MULTI"
 
 
-def test_an_empty_batch_returns_an_empty_array() -> None:
+def test_an_empty_transaction_returns_an_empty_array() -> None:
     assert sent_together(Session(), ("MULTI",), ("EXEC",), ("PING",)) == [b"OK", [], b"PONG"]
 
 
@@ -55,14 +55,16 @@ def test_an_empty_batch_returns_an_empty_array() -> None:
         (("SET", "k", b"x" * (limits.VALUE_BYTES_MAX_DEFAULT + 1)), "ERR a value has at most"),
     ],
 )
-def test_a_command_that_is_refused_while_queueing_ends_the_batch(refused: tuple[Any, ...], message: str) -> None:
+def test_a_command_that_is_refused_while_queueing_aborts_the_transaction(
+    refused: tuple[Any, ...], message: str
+) -> None:
     session = Session()
     replies = sent_together(session, ("MULTI",), ("SET", "k", "v"), refused, ("SET", "l", "v"), ("EXEC",), ("GET", "k"))
     assert replies[2].startswith(message)
     assert replies[3:] == [b"QUEUED", "EXECABORT Transaction discarded because of previous errors.", None]
 
 
-def test_a_command_that_fails_leaves_the_others_as_they_are() -> None:
+def test_a_failing_command_does_not_affect_the_others_in_its_transaction() -> None:
     session = Session()
     replies = sent_together(session, ("MULTI",), ("SET", "k", "v"), ("EXPIRE", "k", "soon"), ("GET", "k"), ("EXEC",))
     assert replies[4][0] == b"OK" and replies[4][2] == b"v"
@@ -93,7 +95,7 @@ def test_commands_on_a_key_run_in_order_and_later_commands_wait_for_exec() -> No
     assert found.endswith(b"+OK\r\n:1\r\n+OK\r\n$1\r\n2\r\n+OK\r\n$1\r\n3\r\n")
 
 
-def test_a_long_batch_has_no_more_requests_in_flight_than_a_pipeline() -> None:
+def test_a_long_transaction_has_no_more_requests_in_flight_than_a_pipeline() -> None:
     session = Session()
     session.store.mode = "held"
     count = 5 * limits.PIPELINE_REQUESTS_MAX
@@ -108,7 +110,7 @@ def test_a_long_batch_has_no_more_requests_in_flight_than_a_pipeline() -> None:
     assert session.replies()[-2:] == [[b"OK"] * count, b"PONG"]
 
 
-def test_a_half_close_or_a_stopping_node_does_not_split_a_batch() -> None:
+def test_a_half_close_or_a_stopping_node_does_not_split_a_transaction() -> None:
     session = Session()
     session.store.mode = "held"
     count = 2 * limits.PIPELINE_REQUESTS_MAX
@@ -123,7 +125,7 @@ def test_a_half_close_or_a_stopping_node_does_not_split_a_batch() -> None:
 
 
 @pytest.mark.sources
-def test_a_batch_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_size_of_a_queued_transaction_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "TRANSACTION_COMMANDS_MAX", 3)
     session = Session()
     puts = [("SET", f"k{i}", "v") for i in range(4)]
@@ -133,7 +135,7 @@ def test_a_batch_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert done.startswith("EXECABORT")
 
 
-def test_a_batch_counts_in_the_memory_of_all_clients_and_can_be_evicted() -> None:
+def test_a_queued_transaction_counts_towards_client_memory_and_can_be_evicted() -> None:
     session = Session()
     session.server.memory = memory = ClientMemory(session.clock, bytes_max=1 << 20)
     session.receive(command("MULTI") + command("SET", "k", b"v" * (600 << 10)))
@@ -144,7 +146,7 @@ def test_a_batch_counts_in_the_memory_of_all_clients_and_can_be_evicted() -> Non
     assert session.call("GET", "k") is None
 
 
-def test_the_rest_of_a_batch_counts_in_memory_while_it_runs() -> None:
+def test_the_unexecuted_commands_of_a_transaction_count_towards_client_memory() -> None:
     session = Session()
     session.store.mode = "held"
     value = b"v" * 1_000
@@ -183,7 +185,7 @@ def test_each_command_needs_its_right_again_when_it_runs() -> None:
     assert refused.startswith("NOPERM") and done == b"OK"
 
 
-def test_the_commands_of_a_batch_wait_for_an_overloaded_node() -> None:
+def test_the_commands_of_a_transaction_wait_for_an_overloaded_node() -> None:
     session = Session()
     session.store.fail_next = [Failure("overloaded", "too many requests", [], 20)]
     sent_together(session, ("MULTI",), ("SET", "k", "v"), ("EXEC",))

@@ -51,7 +51,7 @@ def test_clients_of_all_nodes_are_served_in_the_order_of_their_arrival(together:
     assert [worker.replies() for worker in workers] == [*[[[b"jobs", b"%d" % number]] for number in range(7)], []]
 
 
-def test_clients_that_leave_or_time_out_give_up_their_places() -> None:
+def test_blocked_clients_that_leave_or_time_out_lose_their_place_in_the_queue() -> None:
     clients = Clients(3)
     leaving, impatient = waiting(clients, 1, "BLPOP", "jobs", 0), waiting(clients, 1, "BLPOP", "jobs", 0.2)
     second, last = waiting(clients, 2, "BRPOPLPUSH", "jobs", "done", 0), waiting(clients, 1, "BLPOP", "jobs", 0)
@@ -126,7 +126,7 @@ def replicas_of(clients: Clients, key: bytes) -> tuple[int, ...]:
     return view.placements[partition_of(view, b"default", key)].read_replicas
 
 
-def test_idle_clients_cost_little_however_many_they_are() -> None:
+def test_blocked_clients_cost_little_however_many_there_are() -> None:
     clients = Clients(3)
     for _ in range(20):
         clients.client().send(("BLPOP", "jobs", 0))
@@ -169,7 +169,7 @@ def test_a_client_keeps_waiting_while_its_key_has_another_type() -> None:
     assert worker.replies() == [JOB]
 
 
-def test_transactions_and_scripts_do_not_wait() -> None:
+def test_blocking_commands_do_not_block_inside_transactions_and_scripts() -> None:
     client = Clients(3).client()
     assert client.together(("MULTI",), ("BLPOP", "jobs", 0), ("EXEC",))[-1] == [None]
     assert client.together(("MULTI",), ("RPUSH", "jobs", "a"), ("BLPOP", "jobs", 0), ("EXEC",))[-1] == [1, JOB]

@@ -55,7 +55,7 @@ def row(line: int, key: bytes, data: bytes = b"v", content_type: str = "", expir
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
-def test_each_key_gets_its_last_row_and_can_be_written_afterwards(conflicts: str) -> None:
+def test_a_bulk_load_gives_each_key_its_last_row_and_leaves_it_writable(conflicts: str) -> None:
     cluster = MembershipCluster(4)
     done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts, "ttl": "500"})))
     cluster.until_steady()
@@ -72,7 +72,7 @@ def test_each_key_gets_its_last_row_and_can_be_written_afterwards(conflicts: str
     assert (call(cluster, "INCR", "b:k0"), call(cluster, "DEL", "b:k1"), cluster.values(3, b"k1")) == (8, 1, [])
 
 
-def test_a_key_that_was_put_is_put_again() -> None:
+def test_a_bulk_load_overwrites_a_key_that_was_put_before() -> None:
     load = Load(MembershipCluster())
     collection, later = row(1, b"k", b"[]", "application/vnd.quorate.set+json"), row(3, b"k")
     assert load.store(collection, row(2, b"plain")) == [collection]
@@ -81,7 +81,7 @@ def test_a_key_that_was_put_is_put_again() -> None:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("obstacle", ["killed", "silent", "regions", "bad row"])
-def test_rows_are_put_unless_all_replicas_get_their_block(obstacle: str) -> None:
+def test_a_bulk_load_falls_back_to_puts_unless_all_replicas_get_their_block(obstacle: str) -> None:
     regions = ("eu", "us") if obstacle == "regions" else ("",)
     cluster = MembershipCluster(3 * len(regions), regions=regions)
     load = Load(cluster)

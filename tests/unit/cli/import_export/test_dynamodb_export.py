@@ -41,7 +41,7 @@ def lines_of(path):
 
 
 @pytest.mark.parametrize("name", [".", "..", "../../..", "data", "manifest-summary.json", "manifest-files.json"])
-def test_every_name_of_an_export_gives_all_its_items(tmp_path, name):
+def test_a_dynamodb_export_can_be_named_by_any_of_its_paths(tmp_path, name):
     write_export(tmp_path / FOLDER)
     assert lines_of(tmp_path / FOLDER / name) == ITEMS
 

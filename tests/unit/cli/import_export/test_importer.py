@@ -181,7 +181,7 @@ def test_rows_that_the_cluster_refuses_are_reported_and_the_rest_is_imported(tmp
     assert (report["line"], report["reason"]) == (2, "a value has at most 5 bytes; this one has 6")
 
 
-def test_an_absent_cluster_is_waited_for(tmp_path: Path) -> None:
+def test_an_import_waits_for_an_unreachable_cluster(tmp_path: Path) -> None:
     faults: dict[int, Exception] = {n: Unavailable("down") if n % 2 else OutcomeUnknown("lost") for n in range(3, 30)}
     sink = FakeSink(faults)
     journal = run_import(tmp_path, sample(20, set()), sink)
@@ -190,7 +190,7 @@ def test_an_absent_cluster_is_waited_for(tmp_path: Path) -> None:
     assert all(len(found) == 1 for found in sink.operations.values())
 
 
-def test_the_import_gives_up_after_its_patience_and_keeps_the_journal(tmp_path: Path) -> None:
+def test_the_import_gives_up_after_its_timeout_and_keeps_the_journal(tmp_path: Path) -> None:
     body = sample(20, {0})
     sink = FakeSink({n: Unavailable("no node answers") for n in range(6, 100_000)})
     with pytest.raises(Unavailable, match="nothing succeeded for 0 s; the last error: no node answers"):
@@ -215,7 +215,7 @@ def test_requests_in_flight_and_the_bytes_of_a_batch_are_bounded(
 
 
 @pytest.mark.parametrize("kept", [0, 1, 2])
-def test_rejects_after_the_journals_position_are_reported_once(tmp_path: Path, kept: int) -> None:
+def test_rejected_rows_after_the_journals_position_are_reported_once(tmp_path: Path, kept: int) -> None:
     journal = open_journal(tmp_path, b"")
     journal.save()
     for line in (1, 2, 3):
@@ -227,7 +227,7 @@ def test_rejects_after_the_journals_position_are_reported_once(tmp_path: Path, k
     assert rejected_lines(tmp_path) == [1, 2, 3, 4]
 
 
-def test_a_journal_belongs_to_one_file_bucket_key_and_cluster(tmp_path: Path) -> None:
+def test_a_journal_is_valid_only_for_its_own_file_bucket_key_field_and_cluster(tmp_path: Path) -> None:
     body = sample(3, set())
     open_journal(tmp_path, body, cluster="one").save()
     assert open_journal(tmp_path, body, cluster="one").progress.run

@@ -38,13 +38,13 @@ def checked(**changes):
     return Health(server.info()).check(server)
 
 
-def test_requests_fit_the_free_memory():
+def test_requests_to_redis_are_sized_to_fit_its_free_memory():
     room = checked()
     assert 2 * room.page_bytes < room.element_bytes_max < 4 * MIB
     assert checked(maxmemory=0) == Room()
 
 
-def test_a_full_redis_is_read_only_if_that_evicts_nothing():
+def test_a_full_redis_is_imported_only_if_reading_it_evicts_no_key():
     with pytest.raises(CallerError, match="full"):
         checked(used_memory=100 * MIB)
     assert checked(used_memory=101 * MIB, maxmemory_policy="noeviction").page_bytes > 0
@@ -58,7 +58,7 @@ def test_an_eviction_or_a_lost_primary_ends_the_import():
         checked(role="slave", master_link_status="down")
 
 
-def test_a_replica_must_receive_something_from_its_primary(monkeypatch):
+def test_an_import_from_a_redis_replica_requires_recent_data_from_its_primary(monkeypatch):
     monkeypatch.setattr(source_module, "time", SimpleNamespace(monotonic=count().__next__))
     monkeypatch.setattr(source_module, "pause", lambda: None)
     wait_for_primary(Scripted(*[REPLICA] * 10, REPLICA | {"slave_repl_offset": 28}), 0)
@@ -83,7 +83,7 @@ def test_pages_stay_small_wherever_the_large_elements_are(sizes):
     assert max(pages) <= 2 * MIB and len(pages) < 400
 
 
-def test_a_key_is_measured_before_it_is_read():
+def test_a_keys_size_is_checked_before_the_key_is_read():
     def plan(kind, replies):
         return plans(Scripted(replies=replies), {b"k": kind}, Room(MIB, 4 * MIB))[b"k"]
 

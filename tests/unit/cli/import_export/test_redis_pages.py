@@ -28,7 +28,7 @@ def request(done: int, last: Any, count: int) -> Command:
 
 
 @pytest.mark.parametrize(("small", "large"), [(0, 0), (FIRST_COUNT, 0), (2_000, 0), (0, 40), (700, 40)])
-def test_every_element_is_read_once(small: int, large: int) -> None:
+def test_paged_reads_from_redis_return_every_element_once(small: int, large: int) -> None:
     server = OneList([b"%d" % number for number in range(small)] + [LARGE] * large)
     found = list(pages(server, server.ask(*request(0, None, FIRST_COUNT)), request, Pace()))
     assert [element for page in found for element in page] == server.elements

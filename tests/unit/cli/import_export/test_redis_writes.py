@@ -15,7 +15,7 @@ class Recorder(Server):
         return iter([1] * len(self.pipelines[-1]))
 
 
-def test_the_writes_of_a_large_key_do_not_all_wait_at_the_node():
+def test_the_writes_of_a_large_key_are_sent_a_few_at_a_time():
     target = Recorder()
     writes = _Writes(target)
     page = (b"SADD", b"large", *[b"member"] * KEY_WORDS_MAX)

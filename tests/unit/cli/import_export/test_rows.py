@@ -57,7 +57,7 @@ def test_json_rows_keep_their_bytes() -> None:
     )
 
 
-def test_json_mistakes_are_rejected_with_their_lines_and_the_rest_goes_on() -> None:
+def test_invalid_json_rows_are_rejected_by_line_number_and_the_import_continues() -> None:
     text = (
         b'{"id": 7}\n\nnot json\n[1]\n"x"\n{"no": 1}\n{"id": true}\n{"id": null}\n{"id": ""}\n{"id": "%b"}\n'
         b'{"id": "\xff"}\n{"id": "last"}' % (b"k" * 4097)
@@ -188,14 +188,14 @@ lines = st.lists(
 @pytest.mark.extended
 @given(lines, st.sampled_from(["\n", "\r\n"]), st.booleans(), st.sampled_from(["", "\ufeff"]))
 @examples(40)
-def test_json_resumes_anywhere(written: list[str], end: str, final: bool, mark: str) -> None:
+def test_a_json_import_can_resume_at_any_row(written: list[str], end: str, final: bool, mark: str) -> None:
     check_resuming("f.jsonl", (mark + end.join(written) + (end if final else "")).encode())
 
 
 @pytest.mark.extended
 @given(st.text('ab,"\n\r', max_size=40), st.sampled_from(["", "\ufeff"]))
 @examples(75)
-def test_csv_resumes_anywhere(text: str, mark: str) -> None:
+def test_a_csv_import_can_resume_at_any_row(text: str, mark: str) -> None:
     check_resuming("f.csv", (mark + "id,x\n" + text).encode())
 
 
@@ -205,7 +205,7 @@ fields = st.text('ab," \n', max_size=6)
 @pytest.mark.extended
 @given(st.lists(st.tuples(st.text("kl", min_size=1, max_size=3), fields), max_size=8))
 @examples(40)
-def test_csv_equals_the_plain_reader_on_clean_files(table: list[tuple[str, str]]) -> None:
+def test_valid_csv_is_parsed_as_the_standard_csv_reader_parses_it(table: list[tuple[str, str]]) -> None:
     """The reference is the standard CSV reader on the whole text."""
     written = io.StringIO(newline="")
     csv.writer(written).writerows([("id", "x"), *table])

@@ -56,7 +56,7 @@ def read(path: Path, data: bytes | None, **layout: Any) -> list[Any]:
 
 @pytest.mark.sample(8)
 @pytest.mark.parametrize("text", [CSV, LINES, *TABLES, *DOCUMENTS])
-def test_every_form_gives_the_same_rows(tmp_path: Path, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_file_encoding_gives_the_same_rows(tmp_path: Path, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(saved_files, "_READ_BYTES", 3)
     for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-be"):
         assert read(tmp_path / "rows", text.encode(encoding)) == ROWS
@@ -103,5 +103,5 @@ def test_files_that_earlier_releases_read_keep_their_rows(tmp_path: Path) -> Non
         assert read(tmp_path / "rows.txt", f"{bad}\n{LINES}".encode()) == [1, *ROWS]
 
 
-def test_json_in_a_table_stays_text(tmp_path: Path) -> None:
+def test_json_in_a_csv_cell_stays_text(tmp_path: Path) -> None:
     assert read(tmp_path / "rows.tsv", b'note\tsku\n{"a": 1}\ta1\n') == [{"note": '{"a": 1}', "sku": "a1"}]

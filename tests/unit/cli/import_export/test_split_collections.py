@@ -103,7 +103,7 @@ def test_the_pending_entries_of_a_stream_are_divided(tmp_path):
     [(b"\\u0000" * LIMIT, "text/plain"), (b" " * (2 * LIMIT + ELEMENT_NAME_BYTES_MAX), SET)],
     ids=["text", "set"],
 )
-def test_other_large_values_still_abort_a_transaction(value, content_type):
+def test_large_values_that_are_not_collections_still_abort_a_transaction(value, content_type):
     cluster = TransactionCluster(1)
     limit_values(cluster)
     commands = [("MULTI",), ("KV.PUT", "b:k", value, "TYPE", content_type), ("EXEC",)]

@@ -87,7 +87,7 @@ def test_rows_that_are_not_items_are_rejected_one_by_one(target):
         ),
     ],
 )
-def test_a_file_whose_rows_the_table_would_not_show_is_refused(target, table, body, key_field, cause):
+def test_a_file_whose_rows_would_be_invisible_in_the_table_is_refused(target, table, body, key_field, cause):
     with pytest.raises(CallerError, match=cause):
         added(target(table), "f", body, key_field)
 
@@ -100,7 +100,7 @@ def test_the_export_of_a_table_needs_a_bucket_that_can_hold_one(target):
         added(target(None, "siblings"), "f", body)
 
 
-def test_only_the_export_of_a_table_replaces_a_table(target):
+def test_only_a_table_export_can_replace_a_table(target):
     assert len(list(target().rows_to_load(Path("f"), io.BytesIO(export_of(TABLE)), None))) == 2
     without_description = export_of(TABLE).splitlines()[0]
     for body, key_field in ((b"id,n\na,1\n", "id"), (without_description, None), (b"", None)):

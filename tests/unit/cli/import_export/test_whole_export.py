@@ -86,7 +86,7 @@ def test_a_lost_snapshot_is_replaced_by_one_at_another_node(monkeypatch: pytest.
     assert sum(found.values()) == 200 and found[b"x"] < 95
 
 
-def test_without_a_majority_the_error_names_the_option(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_export_without_a_majority_suggests_the_option_that_helps(monkeypatch: pytest.MonkeyPatch) -> None:
     scene = Scene(monkeypatch)
     scene.cluster.kill(2)
     scene.cluster.kill(3)

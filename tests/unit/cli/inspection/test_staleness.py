@@ -74,7 +74,7 @@ IDLE = {**document(), "ready": False, "reason": "not enough measurements yet (12
         (1.0, 0.003, ">99.7%"),
     ],
 )
-def test_a_share_is_rounded_down_and_never_exceeds_what_was_measured(
+def test_a_probability_is_rounded_down_and_never_exceeds_what_was_measured(
     share: float, resolution: float, text: str
 ) -> None:
     assert share_text(share, resolution) == text
@@ -118,7 +118,7 @@ def test_each_combination_of_r_and_w_has_a_row(node: ScriptedNode, capfd: pytest
     assert max(len(line.rstrip()) for line in out.splitlines()) <= 120
 
 
-def test_a_bucket_can_be_queried_and_may_have_no_measurements(
+def test_staleness_can_be_queried_for_a_bucket_that_has_no_measurements(
     node: ScriptedNode, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["staleness", "carts", "--node", node.address]) == 0

@@ -74,7 +74,7 @@ def test_workers_shares_are_summed_and_the_worst_value_is_shown() -> None:
     assert cells("n1", workers, opinions, 32)["get p99"] == "–"
 
 
-def test_a_worker_that_is_gone_is_not_hidden_by_its_siblings() -> None:
+def test_a_dead_worker_is_not_hidden_by_the_other_workers_of_its_host() -> None:
     opinions = {"n1.2": opinion("down", 0)}
     found = cells("n1", [member("n1.1", 7401), SILENT], opinions, 32)
     assert (found["state"], found["seen as"]) == ("unreachable (1 of 2 up)", "itself, down")

@@ -69,7 +69,9 @@ def test_a_plan_that_cannot_finish_is_not_started(cluster: Cluster, capfd: pytes
         (["leave", "--region", "us"], {"kind": "leave", "region": "us", "stopped": False}),
     ],
 )
-def test_each_command_requests_its_change(cluster: Cluster, arguments: list[str], change: dict[str, Any]) -> None:
+def test_each_membership_command_requests_the_matching_change(
+    cluster: Cluster, arguments: list[str], change: dict[str, Any]
+) -> None:
     assert call(cluster, *arguments, "--plan-only") == 0
     ((_, body),) = cluster.sent(b"KV.PLAN")
     assert json.loads(body) == change
@@ -82,9 +84,7 @@ def test_a_plan_is_begun_and_followed_to_its_end(cluster: Cluster, capfd: pytest
     assert "done: n4 joins (ring version 4)" in capfd.readouterr().out
 
 
-def test_with_json_the_last_document_is_all_that_is_printed(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str]
-) -> None:
+def test_with_json_only_the_final_document_is_printed(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
     cluster.after_commit = [under_way(2, "p1"), steady(4)]
     assert call(cluster, "join", "n4", "--yes", "--json") == 0
     assert json.loads(capfd.readouterr().out) == steady(4)
@@ -151,7 +151,7 @@ def test_the_plan_is_made_again_if_the_ring_changes_before_the_commit(
     assert "planning again" in capfd.readouterr().err
 
 
-def test_a_competing_change_that_the_node_sees_a_moment_later_is_still_reported_as_the_cause(cluster: Cluster) -> None:
+def test_a_competing_change_is_reported_as_the_cause_even_if_the_node_sees_it_late(cluster: Cluster) -> None:
     """Two operators act at once. The second waits for the first, and then plans again."""
     cluster.after_commit = [under_way(4, "p3"), steady(6)]
     cluster.transfers = [steady(1), steady(1), under_way(2, "other"), under_way(2, "other"), steady(3)]
@@ -176,7 +176,7 @@ def test_a_permanently_refused_commit_ends_the_command(
     assert "no candidate" in capfd.readouterr().err
 
 
-def test_a_plan_that_has_begun_already_is_followed(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_command_follows_a_plan_that_has_already_begun(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
     begin = cluster.commit
     cluster.after_commit = [under_way(2, "p1"), under_way(2, "p1"), steady(4)]
     cluster.commit = lambda command: begin(command) and b"-ERR plan p1 has begun already\r\n"  # type: ignore[method-assign]
@@ -205,7 +205,9 @@ def test_an_older_answer_from_another_member_is_ignored(cluster: Cluster) -> Non
     assert len(cluster.transfers) == 1, "steady before the plan had begun does not end it"
 
 
-def test_an_unknown_outcome_of_the_commit_is_investigated(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_command_looks_up_the_result_of_a_commit_with_an_unknown_outcome(
+    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+) -> None:
     begin = cluster.commit
     cluster.after_commit = [under_way(2, "p1"), steady(4)]
     cluster.commit = lambda command: begin(command) and b"-UNKNOWN no majority in time\r\n"  # type: ignore[method-assign]
@@ -272,7 +274,7 @@ def test_transfers_shows_which_nodes_are_being_filled_and_what_the_plan_waits_fo
     assert "no change in progress (ring version 9)" in capfd.readouterr().out
 
 
-def test_watching_ends_with_the_plan(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_watch_option_exits_when_the_plan_ends(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
     cluster.transfers = [under_way(2, "p1"), under_way(2, "p1"), under_way(3, "p2")]
     assert call(cluster, "transfers", "--watch", "--json") == 0
     assert json.loads(capfd.readouterr().out)["plan"] == "p2", "another plan is the end of this one"
@@ -285,7 +287,9 @@ def test_abort_undoes_the_plan(cluster: Cluster, capfd: pytest.CaptureFixture[st
     assert len(cluster.sent(b"KV.ABORT")) == 1
 
 
-def test_members_lists_members_and_candidates(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_members_command_lists_members_and_joining_nodes(
+    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+) -> None:
     assert call(cluster, "members") == 0
     out = capfd.readouterr().out
     assert [line.split()[0] for line in out.splitlines() if "stays" in line] == ["n1", "n2", "n3"]
@@ -299,7 +303,7 @@ def test_members_lists_members_and_candidates(cluster: Cluster, capfd: pytest.Ca
 @pytest.mark.parametrize(
     ("typed", "code"), [("lost", 0), (CLUSTER_ID[:6], 0), (CLUSTER_ID, 0), ("yes", 1), ("", 1), (CLUSTER_ID[:5], 1)]
 )
-def test_force_needs_a_confirmation_word_that_is_not_typed_by_habit(
+def test_force_requires_typing_a_specific_confirmation_word(
     cluster: Cluster, terminal: list[str], capfd: pytest.CaptureFixture[str], typed: str, code: int
 ) -> None:
     terminal.append(typed)
@@ -323,7 +327,7 @@ def test_a_force_that_would_be_refused_does_not_prompt(
     assert cluster.sent(b"KV.FORCE") == [[b"KV.FORCE", b'["n2"]', b"PREVIEW"]]
 
 
-def test_the_remedy_reaches_the_node(cluster: Cluster) -> None:
+def test_the_remedy_option_of_force_is_sent_to_the_node(cluster: Cluster) -> None:
     options = ("--delete-bucket=b", "--delete-bucket", "c", "--accept-partial-transactions")
     remedy = {"delete_buckets": ["b", "c"], "accept_partial_transactions": True}
     assert call(cluster, "force", "--yes", "--lost", "n2", *options) == 0
@@ -341,13 +345,15 @@ def test_force_needs_valid_member_names_and_one_survivor(
     assert not cluster.sent(b"KV.FORCE")
 
 
-def test_the_first_node_has_to_answer(capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_membership_command_fails_if_its_first_node_does_not_answer(capfd: pytest.CaptureFixture[str]) -> None:
     with held_port() as port:
         assert run(["transfers", "--node", f"127.0.0.1:{port}"]) == 5
     assert "no node answers" in capfd.readouterr().err
 
 
-def test_the_ring_shows_both_sides(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_ring_command_shows_the_old_and_new_owners_during_a_plan(
+    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+) -> None:
     def member(number: int, weight: int) -> dict[str, Any]:
         return {"name": f"n{number}", "number": number, "host": "h", "zone": "", "weight": weight, "id": "f"}
 

@@ -9,7 +9,9 @@ from quorate.cli.membership import changes
 from tests.unit.cli.scripted_cluster import Cluster, call, steady, under_way
 
 
-def test_the_contacted_node_may_die(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_command_keeps_following_a_plan_after_the_contacted_node_dies(
+    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+) -> None:
     cluster.after_commit = [under_way(2, "p1"), under_way(2, "p1", left=0), under_way(3, "p1", "read new"), steady(4)]
     begun = cluster.commit
 
@@ -26,7 +28,9 @@ def test_the_contacted_node_may_die(cluster: Cluster, capfd: pytest.CaptureFixtu
     assert "done: n1 leaves" in capfd.readouterr().out
 
 
-def test_the_contacted_node_may_die_before_the_plan_starts(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_command_continues_if_the_contacted_node_dies_before_the_plan_starts(
+    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+) -> None:
     cluster.after_commit = [under_way(2, "p1"), steady(4)]
     cluster.dies_at = (0, b"KV.PLAN")
     assert call(cluster, "join", "n4", "--yes") == 0
@@ -34,7 +38,9 @@ def test_the_contacted_node_may_die_before_the_plan_starts(cluster: Cluster, cap
     assert "done: n4 joins" in capfd.readouterr().out
 
 
-def test_the_contacted_node_may_die_during_the_prompt(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_command_continues_if_the_contacted_node_dies_during_the_prompt(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Nothing was sent to it, so another member is told to begin."""
     cluster.after_commit = [under_way(2, "p1"), steady(4)]
     gone = cluster.nodes[0]
@@ -51,7 +57,7 @@ def test_the_contacted_node_may_die_during_the_prompt(cluster: Cluster, monkeypa
 
 
 @pytest.mark.parametrize(("begun", "others"), [(True, True), (False, True), (False, False)])
-def test_the_contacted_node_may_die_during_the_commit(
+def test_the_command_continues_if_the_contacted_node_dies_during_the_commit(
     cluster: Cluster, capfd: pytest.CaptureFixture[str], begun: bool, others: bool
 ) -> None:
     """The error must not advise starting a cluster, because the other nodes know the outcome."""

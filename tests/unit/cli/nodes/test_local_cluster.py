@@ -27,7 +27,7 @@ from quorate.server.directory.data_directory import DataDirectory, Retirement
 from tests.conftest import plan_on_free_ports
 
 
-def test_ports_follow_from_the_base(tmp_path: Path) -> None:
+def test_node_ports_are_derived_from_the_base_port(tmp_path: Path) -> None:
     plan = plan_on_free_ports(tmp_path, nodes=2, partitions=16)
     port = base_port(plan.cluster)
     assert [(member.name, member.client_address, member.http_address, member.peer_address)
@@ -49,7 +49,7 @@ def test_a_new_cluster_can_have_conflicts_none_as_its_default(tmp_path: Path) ->
         plan_cluster(tmp_path, conflicts="lww")
 
 
-def test_workers_have_the_ports_of_their_number_and_a_host_of_their_own(tmp_path: Path) -> None:
+def test_workers_get_ports_by_their_number_and_are_grouped_by_host(tmp_path: Path) -> None:
     plan = plan_on_free_ports(tmp_path, nodes=2, workers=3, partitions=16)
     port = base_port(plan.cluster)
     assert [
@@ -92,7 +92,7 @@ def test_a_password_is_kept_and_can_be_changed(tmp_path: Path) -> None:
     assert plan_cluster(tmp_path, password="").cluster.password == ""
 
 
-def test_the_newest_file_of_the_nodes_is_suggested_for_a_missing_one(tmp_path: Path) -> None:
+def test_the_newest_node_copy_is_suggested_for_a_missing_cluster_file(tmp_path: Path) -> None:
     plan = plan_on_free_ports(tmp_path, nodes=3, partitions=16)
     for name, version in (("n1", 1), ("n2", 5), ("n3", 2)):
         ring = replace(plan.cluster.ring, version=version)
@@ -142,7 +142,7 @@ def test_a_clusters_directory_is_not_mistaken_for_a_nodes(tmp_path: Path) -> Non
         directory.close()
 
 
-def test_a_node_that_has_left_is_known_and_not_started_again(tmp_path: Path) -> None:
+def test_a_node_that_has_left_the_cluster_is_not_started_again(tmp_path: Path) -> None:
     plan = plan_on_free_ports(tmp_path, nodes=2, partitions=16)
     configuration = NodeConfiguration(name="n2", cluster=str(plan.cluster_path))
     directory = DataDirectory.open(tmp_path / "n2")
@@ -156,12 +156,12 @@ def test_a_node_that_has_left_is_known_and_not_started_again(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("partitions", [0, 3, 32_768])
-def test_impossible_partitions_are_refused(tmp_path: Path, partitions: int) -> None:
+def test_an_invalid_partition_count_is_refused(tmp_path: Path, partitions: int) -> None:
     with pytest.raises(StartupError, match="a power of two from 1 to 16384"):
         plan_on_free_ports(tmp_path, partitions=partitions)
     assert list(tmp_path.iterdir()) == []
 
 
-def test_suggestions_ask_for_the_password_if_there_is_one() -> None:
+def test_suggested_commands_ask_for_the_password_if_there_is_one() -> None:
     assert not [line for line in _suggestions("127.0.0.1:7401", has_password=False) if "pass" in line]
     assert not [line for line in _suggestions("127.0.0.1:7401", has_password=True) if "pass" not in line]

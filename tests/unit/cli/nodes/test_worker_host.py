@@ -90,7 +90,7 @@ def test_a_new_host_makes_a_cluster_of_its_workers(tmp_path: Path, made: list[Wo
     assert [spec.name for spec in host.specs()] == ["n4.1", "n4.2", "n4.3"]
 
 
-def test_a_host_is_resumed_with_the_workers_that_it_has(tmp_path: Path, made: list[WorkerHost]) -> None:
+def test_a_host_restarts_with_its_existing_workers(tmp_path: Path, made: list[WorkerHost]) -> None:
     first = host_in(tmp_path, made, name="n4", workers=2, new_cluster=True, **listens())
     cluster = read_cluster_file(tmp_path / "cluster.json")
     become_member(first, 1)

@@ -17,7 +17,7 @@ from quorate.dynamo.ring.buckets import needs_serialised
 NAMES = ["a b;c", "it's", "$HOME", "[/red]", ":smile:", "\x1b[2J", "\x9b1m", "a\nb", "\u202eabc", "\udcff", "zoë"]
 
 
-def test_a_shell_reads_suggested_words_back() -> None:
+def test_suggested_arguments_are_quoted_so_that_a_shell_reads_them_unchanged() -> None:
     script = f"printf '%s\\0' {operands(*NAMES)}"
     printed = subprocess.run(["bash", "-c", script], capture_output=True, check=True).stdout
     assert printed.split(b"\0")[:-1] == [os.fsencode(name) for name in NAMES]
@@ -44,5 +44,5 @@ def test_escaped_json_is_the_same_document() -> None:
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-def test_saved_text_is_what_the_editor_shows(encoding: str, end: str) -> None:
+def test_saving_text_from_the_editor_stores_what_it_shows(encoding: str, end: str) -> None:
     assert saved_text(f"name = 'zoë'{end}n = 3{end}".encode(encoding)) == "name = 'zoë'\nn = 3\n"

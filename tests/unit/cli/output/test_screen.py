@@ -103,7 +103,7 @@ def rows_of(text: str) -> list[list[str]]:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("command", ["status", "members", "ring", "transfers"])
-def test_a_node_has_one_line_of_80_characters(command: str, show: Callable[..., str]) -> None:
+def test_status_shows_each_node_on_one_line_of_80_characters(command: str, show: Callable[..., str]) -> None:
     text = show(command)
     rows = rows_of(text)
     assert sorted(row[0] for row in rows) == sorted(name.removesuffix(DOMAIN) for name in NAMES)
@@ -115,7 +115,7 @@ def test_a_node_has_one_line_of_80_characters(command: str, show: Callable[..., 
 
 
 @pytest.mark.slow
-def test_problems_come_first(show: Callable[..., str]) -> None:
+def test_status_shows_problems_first(show: Callable[..., str]) -> None:
     status = show("status")
     before, _, table = status.partition("─")
     assert "quorate-17, quorate-23 are unreachable: no connection" in before
@@ -135,7 +135,7 @@ def test_problems_come_first(show: Callable[..., str]) -> None:
 
 
 @pytest.mark.slow
-def test_wide_windows_show_more_and_files_and_programs_get_everything(show: Callable[..., str]) -> None:
+def test_wide_terminals_get_more_columns_and_pipes_get_all_of_them(show: Callable[..., str]) -> None:
     for command in ("status", "members", "ring", "transfers"):
         narrow, wide, whole = (show(command, columns) for columns in (80, 250, None))
         assert len(rows_of(narrow)[-1]) < len(rows_of(wide)[-1]) == len(rows_of(whole)[-1])

@@ -60,7 +60,7 @@ def test_a_backup_of_one_region_may_lack_writes_that_another_region_decides(
 
 
 @pytest.mark.extended
-def test_a_merge_that_leaves_out_a_bucket_loads_none_that_shared_transactions() -> None:
+def test_a_merging_restore_that_skips_a_bucket_also_skips_buckets_that_shared_transactions() -> None:
     check({"eu", "us"}, {b"eu": WRITTEN, b"us": ANY}, read_only=[b"us".hex()])
     with pytest.raises(CallerError, match="bucket 'us', which this command does not load"):
         check({"eu", "us"}, {b"eu": ANY, b"us": ANY}, read_only=[b"us".hex()])
@@ -75,7 +75,7 @@ def backup_and_state(**more: Any) -> tuple[Backup, dict[str, Any]]:
     return Backup("19700101T000000Z", Path(), {"n1": part}, {}, **more), state
 
 
-def test_keys_that_clients_displace_fail_a_restore_of_transactions() -> None:
+def test_a_restore_of_transactions_fails_if_clients_overwrite_its_keys() -> None:
     backup, _ = backup_and_state(traces={b"bank": WRITTEN})
     left_out = LeftOut(backup.newest.cluster(), {}, resumes=False)
     whole = PartialRestore(backup, b"bank", b"copy", left_out, accepted=False)
@@ -86,7 +86,9 @@ def test_keys_that_clients_displace_fail_a_restore_of_transactions() -> None:
     assert not PartialRestore(backup, b"bank", b"copy", left_out, accepted=True).must_be_whole(b"bank")
 
 
-def test_a_merge_is_refused_if_the_cluster_may_have_forgotten_deletes(capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_merging_restore_is_refused_if_the_cluster_may_have_collected_tombstones(
+    capfd: pytest.CaptureFixture[str],
+) -> None:
     backup, state = backup_and_state()
     grace_s = state["grace_ms"] / 1000
     check_deletes_are_known(backup, [state], True, grace_s - 1, lambda: True)
@@ -119,7 +121,7 @@ def test_another_cluster_refuses_an_old_backup_once_it_has_collected_tombstones(
         check_merge(has_keys=True)
 
 
-def test_a_merge_that_resumes_revives_no_deleted_bucket() -> None:
+def test_a_resumed_merging_restore_revives_no_deleted_bucket() -> None:
     backup, state = backup_and_state(buckets={b"carts", b"kept"})
     check_no_bucket_returns(backup, state, b"")
     deleted = {**state, "live": {"": 0, b"carts".hex(): 7, b"later".hex(): 8}}

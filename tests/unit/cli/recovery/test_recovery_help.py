@@ -8,13 +8,13 @@ from quorate.cli.membership.changes import relocate_command
 from quorate.cli.recovery.backup import create_command
 
 
-def test_the_help_of_keep_uses_one_name_for_its_number() -> None:
+def test_the_help_of_the_keep_option_uses_one_name_for_its_argument() -> None:
     keep = next(option for option in create_command.params if option.name == "keep")
     assert f"--keep {keep.metavar}" in CliRunner().invoke(create_command, ["--help"]).output
     assert f"latest {keep.metavar}" in keep.help
 
 
-def test_the_help_of_a_regions_backup_warns_of_buckets_elsewhere() -> None:
+def test_the_help_of_a_regional_backup_warns_about_buckets_in_other_regions() -> None:
     assert "buckets" in next(option for option in create_command.params if option.name == "region").help
 
 

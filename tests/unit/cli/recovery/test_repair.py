@@ -52,7 +52,7 @@ def node() -> Iterator[Callable[..., ScriptedNode]]:
         each.close()
 
 
-def test_each_node_is_asked_until_its_pass_has_ended(
+def test_the_repair_command_polls_each_node_until_its_pass_ends(
     node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]
 ) -> None:
     scripted = node(document_of("done"))

@@ -58,14 +58,18 @@ def settings(cluster: Cluster) -> Any:
     return cluster.table.defaults, cluster.table.buckets
 
 
-def test_an_empty_cluster_gets_all_properties(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_restore_into_an_empty_cluster_sets_all_bucket_properties(
+    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+) -> None:
     restore(cluster, True)
     assert settings(cluster) == (TABLE.defaults, TABLE.buckets)
     restore(cluster, False)
     assert capfd.readouterr() == ("", ""), "an interrupted restore is continued without a word about them"
 
 
-def test_a_cluster_with_data_keeps_what_it_has_set(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_restore_into_a_cluster_with_data_keeps_its_bucket_properties(
+    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+) -> None:
     cluster.table = BucketTable(buckets={b"my carts": BucketSettings(ttl=9)})
     restore(cluster, False)
     pay = TABLE.buckets[b"pay"]
@@ -78,7 +82,9 @@ def test_a_cluster_with_data_keeps_what_it_has_set(cluster: Cluster, capfd: pyte
     assert lines[3].endswith("quorate bucket set 'my carts' ttl=60")
 
 
-def test_a_merge_drops_no_siblings_and_adds_no_lifetimes(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_merging_restore_drops_no_siblings_and_adds_no_ttls(
+    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+) -> None:
     table = BucketTable(buckets={**TABLE.buckets, b"safe": BucketSettings(w=3), b"new": BucketSettings(ttl=5)})
     with ClusterLink(cluster.address, None) as link:
         restore_properties(table, b"", b"", False, link, keeps_keys=lambda bucket: bucket != b"new")
@@ -87,7 +93,7 @@ def test_a_merge_drops_no_siblings_and_adds_no_lifetimes(cluster: Cluster, capfd
 
 
 @pytest.mark.parametrize("present", ["siblings", "none"])
-def test_a_replace_converts_no_keys_that_a_rollback_needs(cluster: Cluster, present: str) -> None:
+def test_a_replacing_restore_converts_no_keys_that_a_rollback_needs(cluster: Cluster, present: str) -> None:
     cluster.table = before = BucketTable(defaults=BucketSettings(conflicts=present))
     table = BucketTable(buckets={b"first": BucketSettings(durability="fsync"), b"pay": BucketSettings(conflicts="lww")})
     with ClusterLink(cluster.address, None) as link:
@@ -98,7 +104,7 @@ def test_a_replace_converts_no_keys_that_a_rollback_needs(cluster: Cluster, pres
     assert cluster.table.buckets == table.buckets
 
 
-def test_a_replace_shortens_lifetimes_only_after_the_swap(cluster: Cluster) -> None:
+def test_a_replacing_restore_shortens_ttls_only_after_the_swap(cluster: Cluster) -> None:
     cluster.table = BucketTable(defaults=BucketSettings(conflicts="lww", ttl=60))
     table = BucketTable(buckets={b"short": BucketSettings(ttl=5, conflicts="siblings"), b"long": BucketSettings(ttl=0)})
     with ClusterLink(cluster.address, None) as link:
@@ -124,7 +130,9 @@ DEFAULT_SETTINGS = [
 
 @pytest.mark.parametrize("before", [*DEFAULT_SETTINGS, BucketSettings(n=2, r=1)])
 @pytest.mark.parametrize("here", DEFAULT_SETTINGS)
-def test_a_bucket_keeps_what_it_inherited(cluster: Cluster, before: BucketSettings, here: BucketSettings) -> None:
+def test_a_restored_bucket_keeps_the_properties_that_it_had_inherited(
+    cluster: Cluster, before: BucketSettings, here: BucketSettings
+) -> None:
     table = BucketTable(defaults=before)
     with ClusterLink(cluster.address, None) as link:
         for source, empty in ((b"b", True), (b"", True), (b"", False)):

@@ -44,7 +44,7 @@ def test_every_field_of_the_metadata_is_restored_or_exempt(kind):
     ("present", "applies", "is_set", "is_named"),
     [(b"", True, True, False), (b"", False, False, True), (b"gK", True, False, True), (b"xE", False, False, False)],
 )
-def test_a_differing_setting_is_applied_or_named(present, applies, is_set, is_named, capsys):
+def test_a_restore_applies_or_reports_each_setting_that_differs(present, applies, is_set, is_named, capsys):
     link = Mock(command=Mock(return_value=[b"notify-keyspace-events", present]))
     restore_settings(replace(metadata(), used_redis=RedisSettings(events="xE")), link, applies)
     assert (link.command.call_args.args == ("CONFIG", "SET", "notify-keyspace-events", "xE")) == is_set

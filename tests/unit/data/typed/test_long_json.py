@@ -30,7 +30,9 @@ def outcome(decode: Any, data: bytes) -> Any:
 @pytest.mark.extended
 @examples(30)
 @given(documents, st.sampled_from([None, 1]), st.integers(0, 30), st.sampled_from([b"", b",", b"]", b'"', b":", b" 1"]))
-def test_valid_and_damaged_text_is_parsed_as_json_parses_it(document: Any, indent: int | None, at: int, damage: bytes):
+def test_valid_and_invalid_text_is_parsed_like_the_json_module_does(
+    document: Any, indent: int | None, at: int, damage: bytes
+):
     data = json.dumps(document, indent=indent).encode()
     with patch.object(long_json, "_SHORT_BYTES", 0):
         assert json.loads(finished(long_json.encoded(document))) == document
@@ -39,7 +41,7 @@ def test_valid_and_damaged_text_is_parsed_as_json_parses_it(document: Any, inden
             assert in_steps == outcome(json.loads, given_data)
 
 
-def test_long_text_takes_many_steps_unless_it_has_too_many_items():
+def test_long_json_is_parsed_in_many_steps_unless_it_has_too_many_items():
     document = {"entries": [[str(number), ["\udcff" * 20]] for number in range(3_000)]}
     assert len(list(long_json.encoded(document))) > 1
     assert len(list(long_json.decoded(json.dumps(document).encode(), 10))) > 10

@@ -52,7 +52,7 @@ def test_a_value_that_was_read_can_be_written_back(kind: bytes, data: st.DataObj
 
 
 @pytest.mark.extended
-def test_a_hyperloglog_can_be_written_again() -> None:
+def test_a_hyperloglog_that_was_read_can_be_written_back() -> None:
     for elements, size_max in ((3, 120), (100_000, 12_000)):
         registers = registers_of(b"%d" % number for number in range(elements))
         (sibling,) = siblings_of(result_of(HYPERLOGLOG, {b"": registers}))

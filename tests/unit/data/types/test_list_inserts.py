@@ -19,7 +19,7 @@ PATTERNS: dict[str, Callable[[int, random.Random], int]] = {
 
 
 @pytest.mark.parametrize("pattern", PATTERNS)
-def test_names_stay_short_and_in_order(pattern: str) -> None:
+def test_list_position_keys_stay_short_and_ordered_after_inserts(pattern: str) -> None:
     rng, names = random.Random(1), [LIST + place.to_bytes(8, "big") for place in (255, 256)]
     for _ in range(2_000):
         at = PATTERNS[pattern](len(names), rng)
@@ -29,7 +29,7 @@ def test_names_stay_short_and_in_order(pattern: str) -> None:
 
 
 @pytest.mark.parametrize(("level", "name_bytes_max"), [(9, 256), (10, 256), (10, 14)])
-def test_a_list_with_inserts_behaves_like_any_other(
+def test_a_list_with_inserts_behaves_like_a_python_list(
     level: int, name_bytes_max: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lists, "_NAME_BYTES_MAX", name_bytes_max)

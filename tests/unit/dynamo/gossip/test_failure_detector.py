@@ -77,7 +77,7 @@ def test_a_peer_that_answers_everything_long_after_its_timeout_is_suspected() ->
     assert 2 in detector.suspects
 
 
-def test_observations_fade() -> None:
+def test_old_failure_observations_lose_their_weight() -> None:
     detector = detector_with(2)
     detector.tick(1_000.0)
     detector.on_timeout(2, 100.0, 1_000.0)
@@ -99,7 +99,7 @@ def test_a_stalled_node_does_not_blame_peers_for_requests_in_flight() -> None:
     suspect(detector, 2, 5_100.0)
 
 
-def test_probes_of_a_suspect_double_up_to_a_bound_and_start_over_after_a_recovery() -> None:
+def test_probe_intervals_for_a_suspect_double_up_to_a_bound_and_reset_after_recovery() -> None:
     detector = detector_with(2, 3)
     suspect(detector, 2, 1_000.0)
     probed = [now for now in range(0, 60_000, 50) if detector.due_probes(1_000.0 + now) == [2]]
@@ -113,7 +113,7 @@ def test_probes_of_a_suspect_double_up_to_a_bound_and_start_over_after_a_recover
     assert detector.due_probes(100_000.0 + PROBE_INTERVAL_MIN_MS) == [2]
 
 
-def test_a_connection_that_ends_or_begins_ends_the_suspicion() -> None:
+def test_a_connection_opening_or_closing_clears_the_suspicion() -> None:
     detector = detector_with(2)
     suspect(detector, 2)
     detector.on_disconnected(2, 1_000.0)
@@ -240,7 +240,7 @@ def test_the_timer_wheel_reports_a_stall_before_it_fires_reminders() -> None:
     assert happened == ["stall until 5000", "reminded"]
 
 
-def test_a_slow_peer_does_not_become_a_distant_one_when_it_is_introduced_again() -> None:
+def test_a_slow_peer_is_not_mistaken_for_a_distant_one_after_it_reconnects() -> None:
     detector = FailureDetector()
     for peer in (2, 3, 4):
         detector.on_connected(peer, 0.0)

@@ -55,7 +55,7 @@ def test_both_sides_of_an_exchange_learn_new_states() -> None:
     )
 
 
-def test_equal_tables_end_with_the_syn() -> None:
+def test_a_gossip_exchange_between_equal_tables_needs_only_the_first_message() -> None:
     cluster = GossipCluster(2)
     cluster.rounds_until_agreed()
     begun = cluster.nodes[1].round(cluster.rng)
@@ -69,7 +69,7 @@ def test_announcing_the_same_state_again_changes_nothing() -> None:
     assert (gossip.own.generation, gossip.own.sequence) == (1_000, 1)
 
 
-def test_a_change_is_reported_once() -> None:
+def test_a_gossiped_change_is_reported_once() -> None:
     gossip = node(1, PAIR)
     message = GossipStates(RING, [encode_state(said(2, 5))], [])
     assert gossip.receive(message).changed == (2,)
@@ -109,7 +109,7 @@ def test_states_and_rings_reach_all_in_logarithmically_many_rounds(
 
 
 @pytest.mark.slow
-def test_a_quiet_cluster_costs_each_node_the_same_at_any_size() -> None:
+def test_gossip_in_a_quiet_cluster_costs_each_node_the_same_at_any_cluster_size() -> None:
     costs = []
     for size in (4, 64, 256):
         cluster = GossipCluster(size)
@@ -123,7 +123,7 @@ def test_a_quiet_cluster_costs_each_node_the_same_at_any_size() -> None:
 
 
 @pytest.mark.slow
-def test_a_change_costs_a_small_part_of_the_table() -> None:
+def test_gossiping_one_change_sends_only_a_small_part_of_the_table() -> None:
     cluster = GossipCluster(256)
     cluster.rounds_until_agreed()
     cluster.largest_bytes = 0
@@ -152,7 +152,7 @@ def test_states_that_fill_many_messages_arrive_page_by_page() -> None:
     assert cluster.largest_bytes < STATES_BYTES_MAX + 4 * size
 
 
-def test_pages_begin_where_the_last_one_ended() -> None:
+def test_each_gossip_page_begins_where_the_previous_one_ended() -> None:
     """Otherwise every peer would send the same first page, and the last member's state would take long to arrive."""
     everyone = members(*range(1, 301))
     full = node(1, everyone)
@@ -198,7 +198,7 @@ def test_a_restarted_nodes_state_wins_though_its_clock_went_back() -> None:
         (GENERATION_MAX, 5, GENERATION_MAX),
     ],
 )
-def test_generations_rise_whatever_the_clock_says(previous: int, wall_ms: int, generation: int) -> None:
+def test_gossip_generations_increase_even_if_the_clock_goes_back(previous: int, wall_ms: int, generation: int) -> None:
     assert next_generation(previous, wall_ms) == generation
 
 
@@ -223,7 +223,7 @@ def test_a_node_that_hears_of_its_earlier_incarnation_replies_with_the_current_o
     assert not gossip.receive(GossipStates(RING, [encode_state(said(1, 1_000, 6))], [])).refuted
 
 
-def test_another_state_of_the_same_version_is_refuted_or_settled_the_same_way_everywhere() -> None:
+def test_conflicting_states_of_the_same_version_are_resolved_identically_everywhere() -> None:
     """Two processes with one identity, or a copied disk, must not make tables flip between two states."""
     one, other = said(3, 5, software="0.1.0"), said(3, 5, software="0.1.1")
     everyone = members(1, 2, 3)
@@ -247,7 +247,7 @@ def test_the_highest_possible_generation_does_no_harm() -> None:
     assert not heard.refuted and gossip.own.generation == 1_000
 
 
-def test_the_sequence_overflows_into_the_next_generation() -> None:
+def test_an_overflowing_sequence_number_starts_the_next_generation() -> None:
     gossip = node(1, PAIR)
     gossip.own = replace(gossip.own, sequence=SEQUENCE_MAX)
     assert gossip.announce(replace(gossip.own.facts, leaving=True))
@@ -287,7 +287,7 @@ def test_states_of_non_members_are_ignored() -> None:
     assert gossip.receive(digest).answer is None, "and nobody is asked for them"
 
 
-def test_a_number_under_another_identity_loses_its_state() -> None:
+def test_a_member_number_that_gets_a_new_identity_loses_its_gossip_state() -> None:
     gossip = node(1, PAIR)
     tell(gossip, said(2, 5))
     gossip.set_ring((1, 1), {1: uuid(1), 2: uuid(88)})
@@ -303,7 +303,7 @@ def test_an_older_ring_is_ignored_and_a_forced_one_is_newer_than_any_other() -> 
     assert gossip.receive(GossipStates((1, 2), [], [])).ring_newer
 
 
-def test_a_joiner_is_heard_once_the_ring_holds_it() -> None:
+def test_a_joining_nodes_gossip_is_accepted_once_the_ring_includes_it() -> None:
     cluster = GossipCluster(3)
     cluster.rounds_until_agreed()
     cluster.rings[0, 2] = members(1, 2, 3, 4)

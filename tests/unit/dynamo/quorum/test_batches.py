@@ -95,7 +95,7 @@ def fail_writes(cluster: SmallCluster, number: int) -> None:
     cluster.engines[number].write = refuse  # type: ignore[method-assign]
 
 
-def test_the_requests_of_a_turn_share_their_messages() -> None:
+def test_requests_of_one_loop_turn_share_their_messages() -> None:
     cluster = stocked()
     assert [kinds(cluster)[kind] for kind in (WriteBatch, WriteBatchReply, Write)] == [2, 2, 0]
     assert agree(cluster)
@@ -116,7 +116,7 @@ def test_successive_batches_rotate_among_the_replicas() -> None:
 
 
 @pytest.mark.parametrize(("count", "batched"), [(1, False), (8, True)])
-def test_batches_need_several_requests(count: int, batched: bool) -> None:
+def test_a_single_request_is_not_batched(count: int, batched: bool) -> None:
     cluster = SmallCluster()
     keys = KEYS[:count]
     assert are_done(run(cluster, puts(b"v", keys))) and bool(kinds(cluster)[WriteBatch]) == batched
@@ -124,7 +124,7 @@ def test_batches_need_several_requests(count: int, batched: bool) -> None:
     assert bool(kinds(cluster)[ReadBatch]) == batched
 
 
-def test_a_batch_is_bounded() -> None:
+def test_the_size_of_a_batch_is_bounded() -> None:
     cluster = SmallCluster(options=ALWAYS)
     keys = [b"%d" % number for number in range(BATCH_REQUESTS_MAX + 1)]
     assert are_done(run(cluster, [*puts(b"v", keys), *puts(bytes(BATCHED_RECORD_BYTES_MAX), [b"large"])]))
@@ -133,7 +133,7 @@ def test_a_batch_is_bounded() -> None:
     assert (kinds(cluster)[ReadBatch], kinds(cluster)[Read]) == (2, 1)
 
 
-def test_only_a_key_that_the_coordinator_has_missed_leaves_the_batch() -> None:
+def test_only_a_key_that_the_coordinator_has_missed_is_read_outside_the_batch() -> None:
     cluster = stocked()
     transmit = cluster.transmit
 
@@ -154,7 +154,7 @@ def test_only_a_key_that_the_coordinator_has_missed_leaves_the_batch() -> None:
 
 
 @pytest.mark.parametrize("w", [1, 2, 3])
-def test_puts_wait_for_their_own_w(w: int) -> None:
+def test_each_batched_put_waits_for_its_own_write_quorum(w: int) -> None:
     cluster = SmallCluster(options=ALWAYS)
     start(cluster, puts(b"first", [b"other"], w=w))  # With w=1, the first put waits for an answer from a peer.
     cluster.world.run(10)
@@ -301,7 +301,7 @@ def test_each_peer_gets_one_message_whatever_the_preference_lists() -> None:
 
 
 @pytest.mark.parametrize("trouble", TROUBLES)
-def test_a_failing_peer_separates_only_its_own_puts(trouble: str) -> None:
+def test_a_failing_peer_removes_only_its_own_puts_from_the_batch(trouble: str) -> None:
     cluster, keys = nine_nodes()
     replies = start(cluster, puts(b"new", keys, w=3))
     TROUBLES[trouble](cluster, 2)

@@ -47,7 +47,7 @@ def test_a_hedge_is_sent_after_the_95th_percentile_and_the_first_answers_count()
     assert not cluster.nodes[1].peers.requests.pending
 
 
-def test_without_a_token_for_a_hedge_the_retry_comes_at_its_time_and_is_paid_from_the_other_budget() -> None:
+def test_a_read_without_a_hedge_token_is_retried_later_from_the_retry_budget() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     node = cluster.nodes[1]
@@ -61,7 +61,7 @@ def test_without_a_token_for_a_hedge_the_retry_comes_at_its_time_and_is_paid_fro
     assert (cluster.counter("reads_hedged"), cluster.counter("reads_retried")) == (0, 1)
 
 
-def test_without_any_token_the_read_waits_for_its_deadline() -> None:
+def test_a_read_without_hedge_or_retry_tokens_waits_for_its_deadline() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     node = cluster.nodes[1]
@@ -100,7 +100,7 @@ def test_with_no_replica_left_to_ask_a_read_sends_no_more_and_keeps_its_deadline
     assert isinstance(replies[0], Failure)
 
 
-def test_each_spare_replica_is_asked_at_its_own_reminder() -> None:
+def test_each_spare_replica_is_asked_after_its_own_delay() -> None:
     cluster = SmallCluster(size=6)
     cluster.talking = set(cluster.nodes)
     write_replicas, _ = cluster.preference_list(b"k")
@@ -121,7 +121,7 @@ def test_each_spare_replica_is_asked_at_its_own_reminder() -> None:
     assert asked(cluster)[0] == write_replicas[2]
 
 
-def test_a_replica_that_does_not_answer_is_noticed_though_hedges_answer_for_it() -> None:
+def test_an_unresponsive_replica_is_detected_although_hedged_reads_succeed() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     cluster.world.run(2_000)

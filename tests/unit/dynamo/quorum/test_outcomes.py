@@ -89,7 +89,7 @@ def test_a_replica_that_has_lost_its_disk_does_not_count_for_a_delete() -> None:
 @pytest.mark.parametrize("writes", [1, 17, REGISTER_OPERATIONS_MAX, 150])
 @pytest.mark.parametrize("delete", [False, True])
 @pytest.mark.parametrize("restart", [False, True])
-def test_a_repeat_is_not_applied_again(conflicts: str, writes: int, delete: bool, restart: bool) -> None:
+def test_a_retried_write_is_not_applied_again(conflicts: str, writes: int, delete: bool, restart: bool) -> None:
     cluster = OutcomeCluster(3, conflicts)
     value = b"" if delete else b"first"
     cluster.put(1, KEY, b"before")
@@ -105,7 +105,7 @@ def test_a_repeat_is_not_applied_again(conflicts: str, writes: int, delete: bool
 
 
 @pytest.mark.parametrize("condition", [IF_ABSENT, IF_PRESENT])
-def test_a_forgotten_conditional_write_is_unknown(condition: int) -> None:
+def test_a_retry_of_a_forgotten_conditional_write_has_an_unknown_outcome(condition: int) -> None:
     cluster = OutcomeCluster(3, "none")
     if condition == IF_PRESENT:
         cluster.put(1, KEY, b"before")
@@ -118,7 +118,7 @@ def test_a_forgotten_conditional_write_is_unknown(condition: int) -> None:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", KINDS)
 @pytest.mark.parametrize("writes", [1, 100])
-def test_a_repeat_that_is_not_marked_is_recognised(conflicts: str, writes: int) -> None:
+def test_a_retry_is_recognised_even_if_it_is_not_marked_as_one(conflicts: str, writes: int) -> None:
     cluster = OutcomeCluster(3, conflicts)
     cluster.put(1, KEY, b"first", operation=7)
     cluster.overwrite(writes)
@@ -128,7 +128,7 @@ def test_a_repeat_that_is_not_marked_is_recognised(conflicts: str, writes: int) 
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", KINDS)
-def test_a_replica_that_missed_the_first_attempt_does_not_apply_the_repeat(conflicts: str) -> None:
+def test_a_replica_that_missed_the_first_attempt_does_not_apply_the_retry(conflicts: str) -> None:
     cluster = OutcomeCluster(3, conflicts)
     first, second, third = cluster.replicas
     cluster.stop(third)
@@ -142,7 +142,7 @@ def test_a_replica_that_missed_the_first_attempt_does_not_apply_the_repeat(confl
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", KINDS)
-def test_a_first_attempt_that_is_marked_as_a_repeat_succeeds_on_a_busy_key(conflicts: str) -> None:
+def test_a_first_attempt_that_is_marked_as_a_retry_succeeds_on_a_busy_key(conflicts: str) -> None:
     cluster = OutcomeCluster(3, conflicts)
     first, second, _ = cluster.replicas
     cluster.overwrite(150)
@@ -156,7 +156,9 @@ def test_a_first_attempt_that_is_marked_as_a_repeat_succeeds_on_a_busy_key(confl
 @pytest.mark.parametrize(
     ("age_ms", "outcome"), [(FIRST_ATTEMPT, "done"), (20, "done"), (30_000, "unknown"), (GRACE_DEFAULT_MS, "unknown")]
 )
-def test_the_age_of_a_repeat_decides_when_memory_is_short(conflicts: str, age_ms: int, outcome: str) -> None:
+def test_the_age_of_a_retry_decides_its_outcome_if_old_operation_ids_were_dropped(
+    conflicts: str, age_ms: int, outcome: str
+) -> None:
     cluster = OutcomeCluster(3, conflicts)
     cluster.overwrite(100)
     recent = cluster.nodes[cluster.replicas[0]].storage.recent
@@ -169,7 +171,7 @@ def test_the_age_of_a_repeat_decides_when_memory_is_short(conflicts: str, age_ms
 
 
 @pytest.mark.parametrize("conflicts", KINDS)
-def test_a_repeat_does_not_bring_back_a_key_whose_tombstone_was_collected(conflicts: str) -> None:
+def test_a_retry_does_not_revive_a_key_whose_tombstone_was_collected(conflicts: str) -> None:
     cluster = OutcomeCluster(3, conflicts, options=OPTIONS)
     cluster.put(1, KEY, b"first", operation=7)
     cluster.overwrite(1)
@@ -185,7 +187,7 @@ def test_a_repeat_does_not_bring_back_a_key_whose_tombstone_was_collected(confli
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("waited_ms", "outcome"), [(50, "done"), (30_000, "unknown"), (10**9, "unknown")])
 @pytest.mark.parametrize("delete", [False, True])
-def test_the_python_client_states_the_age_of_a_repeat(waited_ms: int, outcome: str, delete: bool) -> None:
+def test_the_python_client_sends_the_age_of_a_retry(waited_ms: int, outcome: str, delete: bool) -> None:
     cluster = OutcomeCluster(3, "siblings")
     cluster.overwrite(2)
     cluster.stop(1, 2, 3)
@@ -203,7 +205,7 @@ def test_the_python_client_states_the_age_of_a_repeat(waited_ms: int, outcome: s
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "PEXPIRE b:k 5"])
-def test_a_region_without_its_replicas_refuses_removals_or_has_them_done_elsewhere(removal: str) -> None:
+def test_a_region_without_its_replicas_refuses_removals_or_forwards_them(removal: str) -> None:
     cluster = OutcomeCluster(10, "siblings", regions=("eu", "us"))
     placement = cluster.nodes[1].coordinator.place(cluster.nodes[1].view.bucket(b"b"), b"b", KEY)[1]
     fallback = placement.fallbacks[0]
@@ -275,7 +277,7 @@ def test_a_removal_is_unknown_if_replicas_stop_answering_during_it(removal: str)
     assert str(cluster.do(first, removal)).startswith(("UNKNOWN", "UNAVAILABLE"))
 
 
-def test_a_delete_needs_no_more_replicas_than_it_must() -> None:
+def test_a_delete_needs_only_the_minimum_number_of_replicas() -> None:
     cluster = OutcomeCluster(5, "siblings")
     first, second, third = cluster.replicas
     cluster.stop(third)
@@ -290,7 +292,7 @@ def test_a_delete_needs_no_more_replicas_than_it_must() -> None:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", WRITABLE)
 @pytest.mark.parametrize("write", ["SET b:k new PX 5000", "SETEX b:k 5 new", "KV.PUT b:k new TTL 5"])
-def test_a_value_that_only_fallbacks_took_does_not_uncover_an_older_one(conflicts: str, write: str) -> None:
+def test_the_expiry_of_a_value_on_fallbacks_does_not_revive_an_older_one(conflicts: str, write: str) -> None:
     cluster = OutcomeCluster(5, conflicts)
     fallback = cluster.others[0]
     cluster.do(fallback, "SET b:k old")
@@ -328,7 +330,7 @@ def test_a_retry_that_is_cut_off_from_its_first_attempt_has_an_unknown_outcome(
     assert cluster.values(node, KEY) == [b"later"]
 
 
-def test_fallbacks_recognise_a_repeat_of_a_write_that_they_hold() -> None:
+def test_fallbacks_recognise_a_retry_of_a_write_that_they_hold() -> None:
     cluster = OutcomeCluster(5, "siblings")
     cluster.stop(*cluster.replicas)
     for more in ({}, {"repeated": True, "age_ms": 100}):
@@ -338,7 +340,7 @@ def test_fallbacks_recognise_a_repeat_of_a_write_that_they_hold() -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", WRITABLE)
-def test_a_repeat_in_a_region_that_is_cut_off_is_unknown(conflicts: str) -> None:
+def test_a_retry_in_an_isolated_region_has_an_unknown_outcome(conflicts: str) -> None:
     cluster = OutcomeCluster(6, conflicts, regions=("eu", "us"))
     region_of = cluster.nodes[1].view.region_of
     here = [node for node in cluster.nodes if region_of[node] == region_of[1]]
@@ -355,7 +357,7 @@ def test_a_repeat_in_a_region_that_is_cut_off_is_unknown(conflicts: str) -> None
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", KINDS)
-def test_a_repeat_without_an_age_may_have_any_age(conflicts: str) -> None:
+def test_a_retry_that_states_no_age_is_treated_as_arbitrarily_old(conflicts: str) -> None:
     cluster = OutcomeCluster(3, conflicts, options=OPTIONS)
     cluster.put(1, KEY, b"first", operation=7)
     cluster.overwrite(REGISTER_OPERATIONS_MAX)
@@ -398,7 +400,7 @@ def test_a_write_with_an_id_succeeds_before_a_partition_is_detected(conflicts: s
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", WRITABLE)
 @pytest.mark.parametrize("answers", [False, True])
-def test_a_repeat_in_a_region_that_lags_does_not_undo_a_later_write(conflicts: str, answers: bool) -> None:
+def test_a_retry_in_a_lagging_region_does_not_undo_a_later_write(conflicts: str, answers: bool) -> None:
     cluster = OutcomeCluster(6, conflicts, regions=("eu", "us"), options=OPTIONS)
     region_of = cluster.nodes[1].view.region_of
     there = [node for node in cluster.nodes if region_of[node] != region_of[1]]
@@ -434,7 +436,7 @@ def with_late_attempt(conflicts: str, later: bytes | None, **more: Any) -> Outco
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("later", [b"new", None])
 @pytest.mark.parametrize(("conflicts", "becomes"), [("lww", "none"), ("lww", "siblings"), ("siblings", "lww")])
-def test_the_first_attempt_of_a_fast_clock_does_not_undo_a_later_write(
+def test_a_first_attempt_from_a_fast_clock_does_not_undo_a_later_write(
     conflicts: str, becomes: str, later: bytes | None
 ) -> None:
     cluster = with_late_attempt(conflicts, later)
@@ -488,7 +490,7 @@ def test_a_coordinator_that_stops_cleanly_leaves_no_outcome_unknown(after_ms: in
     assert cluster.nodes[second].connected(first) and cluster.do(first, "GET b:k") == b"80"
 
 
-def test_a_repeat_that_no_region_has_seen_is_applied() -> None:
+def test_a_retry_is_applied_if_no_region_has_seen_its_first_attempt() -> None:
     cluster = OutcomeCluster(6, "siblings", regions=("eu", "us"))
     assert kind_of(cluster.put(1, KEY, b"first", operation=7, repeated=True, age_ms=20_000)) == "done"
     assert cluster.values(1, KEY) == [b"first"]

@@ -51,7 +51,7 @@ def test_each_unreachable_replica_is_replaced_by_the_next_fallback_on_the_ring()
     }
 
 
-def test_replicas_without_a_fallback_add_no_copy() -> None:
+def test_an_unreachable_replica_without_a_fallback_adds_no_copy() -> None:
     cluster = SmallCluster(size=3)
     write_replicas, _ = cluster.preference_list(KEY)
     cluster.kill(write_replicas[1])
@@ -87,7 +87,7 @@ def test_a_strict_put_asks_only_replicas_even_suspected_ones_and_keeps_hints_for
     )
 
 
-def test_strict_fails_where_sloppy_succeeds() -> None:
+def test_a_strict_quorum_fails_where_a_sloppy_quorum_succeeds() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(KEY)
     cluster.kill(write_replicas[1])
@@ -110,7 +110,7 @@ def test_a_coordinating_fallback_stands_in_for_the_first_unreachable_replica_its
     assert plan.copies == (2,)
 
 
-def test_a_fallback_whose_messages_to_connected_replicas_were_not_sent_still_keeps_a_hint() -> None:
+def test_a_coordinating_fallback_keeps_a_hint_if_its_messages_to_replicas_were_not_sent() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     plan = planned(cluster, fallbacks[0])
@@ -118,7 +118,7 @@ def test_a_fallback_whose_messages_to_connected_replicas_were_not_sent_still_kee
     assert sorted(plan.direct) == sorted(write_replicas)
 
 
-def test_the_next_fallback_is_usable_and_not_taken_yet() -> None:
+def test_the_next_fallback_is_a_usable_node_that_is_not_already_chosen() -> None:
     cluster = SmallCluster(size=6)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     node = cluster.nodes[write_replicas[0]]

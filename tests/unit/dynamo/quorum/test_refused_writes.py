@@ -36,7 +36,7 @@ def assert_refused_and_not_stored(cluster: RedisCluster, line: str) -> None:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("before", "missed", "line"), REFUSALS)
-def test_a_coordinator_that_was_cut_off_reads_first(before: str, missed: str, line: str) -> None:
+def test_a_coordinator_that_was_cut_off_reads_before_it_writes(before: str, missed: str, line: str) -> None:
     cluster = RedisCluster()
     cluster.call(cluster.first, before)
     cluster.part(cluster.first)
@@ -58,7 +58,9 @@ def test_a_coordinator_that_lags_gives_a_sequential_client_the_right_error(befor
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("before", "missed", "line"), REFUSALS[2:])
-def test_a_write_that_was_already_stored_is_unknown_and_loses(before: str, missed: str, line: str) -> None:
+def test_a_refused_write_that_was_already_stored_has_an_unknown_outcome_and_loses(
+    before: str, missed: str, line: str
+) -> None:
     cluster = RedisCluster("strict=true")
     cluster.call(cluster.first, f"{before}; wait 50; PING")
     cluster.muted.add(cluster.first)  # Its messages are lost, and no connection breaks.
@@ -68,7 +70,7 @@ def test_a_write_that_was_already_stored_is_unknown_and_loses(before: str, misse
     assert cluster.call(cluster.second, "GET b:k") == b"text"
 
 
-def test_an_increment_adds_to_a_put_that_was_missed() -> None:
+def test_an_increment_adds_to_a_put_that_its_coordinator_missed() -> None:
     cluster = RedisCluster("strict=true")
     cluster.call(cluster.first, "INCRBY b:k 5; wait 50; PING")
     cluster.muted.add(cluster.first)
@@ -81,13 +83,13 @@ def test_an_increment_adds_to_a_put_that_was_missed() -> None:
 @pytest.mark.sources
 def test_a_replica_that_reports_no_missed_put_is_caught() -> None:
     with caught("what-a-coordinator-has-missed-is-not-reported"):
-        test_an_increment_adds_to_a_put_that_was_missed()
+        test_an_increment_adds_to_a_put_that_its_coordinator_missed()
 
 
 @pytest.mark.sources
 def test_a_second_round_that_keeps_the_first_reply_is_caught() -> None:
     with caught("a-second-round-keeps-the-first-reply"):
-        test_an_increment_adds_to_a_put_that_was_missed()
+        test_an_increment_adds_to_a_put_that_its_coordinator_missed()
 
 
 def test_a_write_that_loses_to_another_type_does_not_restart_the_buckets_ttl() -> None:
@@ -103,7 +105,7 @@ def test_a_write_that_loses_to_another_type_does_not_restart_the_buckets_ttl() -
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("line", ["INCR b:k", "HINCRBY b:k a 1", "HSET b:k a 1", "SADD b:k a", "ZINCRBY b:k 1 a"])
 @pytest.mark.parametrize("a_node_is_down", [False, True])
-def test_a_coordinator_that_keeps_writing_a_key_does_not_read(line: str, a_node_is_down: bool) -> None:
+def test_a_coordinator_that_keeps_writing_a_key_skips_the_read(line: str, a_node_is_down: bool) -> None:
     cluster = RedisCluster()
     if a_node_is_down:
         cluster.kill(cluster.second)

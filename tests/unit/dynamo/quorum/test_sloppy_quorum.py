@@ -104,7 +104,7 @@ def test_a_fallback_coordinates_under_its_own_actor_and_issues_no_dot_twice() ->
     assert homes_agree(cluster)
 
 
-def test_an_actor_is_not_continued_from_a_hint_that_lacks_some_of_its_writes() -> None:
+def test_a_fallback_does_not_reuse_an_actor_from_a_hint_that_lacks_some_of_its_writes() -> None:
     """One replica's hint is delivered. An earlier hint for another replica has the same actor with fewer events."""
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
@@ -296,7 +296,7 @@ def test_each_fallback_gets_a_put_once_even_if_a_replica_is_lost_while_it_is_sen
     assert len(hinted) == len(set(hinted)) == 2
 
 
-def test_load_that_one_replica_sheds_reaches_the_next_only_within_the_budget() -> None:
+def test_requests_that_one_replica_sheds_go_to_the_next_only_within_the_retry_budget() -> None:
     """Rejected writes that are retried at once elsewhere spread the overload."""
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(KEY)

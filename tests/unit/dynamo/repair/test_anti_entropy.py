@@ -37,7 +37,7 @@ def test_replicas_converge_automatically_and_then_exchange_only_roots() -> None:
 
 
 @pytest.mark.extended
-def test_each_peer_has_its_turn_and_a_returning_one_comes_first() -> None:
+def test_anti_entropy_visits_each_peer_in_turn_and_a_returning_one_first() -> None:
     cluster = SmallCluster(size=4, anti_entropy=True)
     cluster.world.run(10_000)  # New connections wake exchanges out of turn.
     cluster.sent.clear()
@@ -53,7 +53,7 @@ def test_each_peer_has_its_turn_and_a_returning_one_comes_first() -> None:
     assert asked[:1] == [3]
 
 
-def test_a_peer_that_cannot_be_used_is_left_out() -> None:
+def test_anti_entropy_skips_an_unusable_peer() -> None:
     cluster = SmallCluster(anti_entropy=True)
     cluster.kill(2)
     cluster.kill(3)
@@ -63,7 +63,7 @@ def test_a_peer_that_cannot_be_used_is_left_out() -> None:
     assert cluster.counter("exchanges") == before
 
 
-def test_a_large_difference_is_followed_up_immediately() -> None:
+def test_a_large_difference_triggers_another_exchange_immediately() -> None:
     cluster = SmallCluster(options=NodeOptions(anti_entropy_interval_ms=1_000_000), anti_entropy=True)
     cluster.world.run(10_000)
     for index, key in enumerate(names(6 * MUCH_MOVED)):
@@ -246,7 +246,7 @@ def test_steps_run_in_order_and_a_thousand_immediate_ones_do_not_overflow_the_st
     assert cluster.world.now_ms - begin_ms >= 25
 
 
-def test_together_waits_for_all_and_keeps_their_order() -> None:
+def test_parallel_steps_all_finish_and_return_their_results_in_order() -> None:
     resumes = []
     done: list[list[int]] = []
 

@@ -62,7 +62,7 @@ def reply_to(cluster: SmallCluster) -> Any:
 
 
 @pytest.mark.extended
-def test_a_new_member_gets_blocks() -> None:
+def test_a_new_member_is_filled_with_blocks_of_records() -> None:
     cluster = joining()
     cluster.until_steady()
     assert held(cluster, 3) == held(cluster, 1) and len(held(cluster, 3)) == len(KEYS)
@@ -72,7 +72,7 @@ def test_a_new_member_gets_blocks() -> None:
 
 
 @pytest.mark.extended
-def test_other_replicas_let_a_new_member_fetch_its_records() -> None:
+def test_a_new_member_fetches_records_from_replicas_that_send_no_blocks() -> None:
     class Slow(MembershipCluster):
         def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
             if not isinstance(message, FillKeys):
@@ -84,7 +84,7 @@ def test_other_replicas_let_a_new_member_fetch_its_records() -> None:
     assert not held(cluster, 3)
 
 
-def test_a_new_region_gets_blocks() -> None:
+def test_a_new_region_is_filled_with_blocks_of_records() -> None:
     cluster = MembershipCluster(1, partitions=2, regions=("eu",), defaults=BucketProperties(n=1, r=1, w=1))
     for key in KEYS:
         plant(cluster, 1, key, record_of(b"v"))

@@ -57,7 +57,7 @@ def test_a_damaged_record_is_restored_from_any_replica_that_has_it() -> None:
     assert stored is not None and stored[2] == encode_record(record_of(b"v"))
 
 
-def test_an_exchange_that_began_before_the_damage_was_found_proves_nothing() -> None:
+def test_an_exchange_that_began_before_damage_was_found_does_not_clear_it() -> None:
     cluster = SmallCluster()
     for number in (1, 2, 3):
         plant(cluster, number, KEY, record_of(b"v"))

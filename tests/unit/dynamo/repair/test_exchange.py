@@ -58,7 +58,7 @@ def test_replicas_that_differ_in_every_way_end_identical_without_new_versions(se
     assert (again.complete, again.differed, again.received, again.sent) == (True, 0, 0, 0)
 
 
-def test_equal_replicas_exchange_only_roots() -> None:
+def test_equal_replicas_exchange_only_root_hashes() -> None:
     cluster = SmallCluster(size=3)
     for key in names(50):
         cluster.put(1, key, b"v")
@@ -91,7 +91,7 @@ def test_traffic_is_proportional_to_the_difference() -> None:
     assert moved[50] < 10 * moved[5]
 
 
-def test_writes_in_flight_are_not_examined() -> None:
+def test_an_exchange_ignores_writes_in_flight() -> None:
     cluster = SmallCluster(size=2)
     plant(cluster, 2, b"late", record_of(b"v"))
     under_way = started(cluster, 1, 2)
@@ -250,7 +250,7 @@ def test_another_ring_version_ends_the_exchange() -> None:
     assert held(cluster, 1) == before
 
 
-def test_a_fenced_node_takes_no_part() -> None:
+def test_a_fenced_node_takes_no_part_in_exchanges() -> None:
     cluster = diverged(seed=4, count=20)
     cluster.nodes[2].on_disk_failed(StorageError("Input/output error"))
     assert "FENCED" in exchange(cluster, 1, 2).ended_because
@@ -326,7 +326,7 @@ def test_a_repair_of_one_bucket_repairs_only_that_bucket() -> None:
         ]
 
 
-def test_one_record_that_was_stored_under_no_known_digest_is_still_one_record() -> None:
+def test_a_record_stored_without_a_known_digest_counts_once() -> None:
     """A sibling of another epoch of the very same member, as after a wipe: merged, never replaced."""
     cluster = SmallCluster(size=2, partitions=2)
     plant(cluster, 1, b"k", record_of(b"first life", member=1))

@@ -136,7 +136,7 @@ def test_damage_that_a_scan_finds_is_reported_and_requested_from_the_peer() -> N
     assert cluster.counter("records_damaged") > 0
 
 
-def test_a_partition_is_compared_in_several_turns() -> None:
+def test_a_partition_is_compared_over_several_loop_turns() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     for key in names(2_000):
         plant(cluster, 1, key, record_of(b"v"))
@@ -282,7 +282,7 @@ def with_answers(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("covered", [b"\x00", b"\xff"])
-def test_an_answer_that_does_not_fit_the_question_ends_the_exchange(covered: bytes) -> None:
+def test_a_reply_that_does_not_match_the_request_ends_the_exchange(covered: bytes) -> None:
     keys = 10 * EXCHANGE_KEYS_MAX if covered == b"\xff" else 40
     cluster, _ = with_answers(lambda cluster, reply: msgspec.structs.replace(reply, covered=covered), keys)
     assert exchange(cluster, 1, 2).ended_because == "the peer answered beyond what it was asked"
@@ -323,7 +323,7 @@ def test_records_that_the_peer_already_had_are_not_sent_back() -> None:
     assert not sent(cluster, Write)
 
 
-def test_a_write_that_is_refused_leaves_its_partition_for_later() -> None:
+def test_a_refused_repair_write_postpones_its_partition() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     for key in names(20):
         plant(cluster, 1, key, record_of(b"v"))

@@ -20,12 +20,12 @@ def quorum(table: BucketTable, bucket: bytes) -> tuple[int, int, int]:
     return found.n, found.r, found.w
 
 
-def test_n_follows_the_hosts_and_r_and_w_are_a_majority() -> None:
+def test_the_default_n_follows_the_number_of_hosts_and_r_and_w_are_a_majority() -> None:
     found = [default_properties(hosts) for hosts in (1, 2, 3, 4, 50)]
     assert [(one.n, one.r, one.w) for one in found] == [(1, 1, 1), (2, 2, 2), (3, 2, 2), (3, 2, 2), (3, 2, 2)]
 
 
-def test_a_bucket_follows_the_defaults_forevery_unset_property() -> None:
+def test_a_bucket_follows_the_defaults_for_every_unset_property() -> None:
     table = BucketTable(1).changed(b"a", {"ttl": "9"}).changed(b"b", {"n": "5"}).changed(b"c", {"w": "1"})
     for copies, a, c in ((1, (1, 1, 1), (1, 1, 1)), (3, (3, 2, 2), (3, 2, 1))):
         now = BucketTable(copies, table.defaults, table.buckets)
@@ -36,7 +36,7 @@ def test_a_bucket_follows_the_defaults_forevery_unset_property() -> None:
     assert (quorum(durable, b"a"), quorum(durable, b"c")) == ((4, 3, 3), (4, 3, 1))
 
 
-def test_default_resets_a_property() -> None:
+def test_the_value_default_resets_a_bucket_property() -> None:
     table = BucketTable(3).changed(b"a", {"n": "1", "ttl": "9"}).changed(DEFAULTS, {"n": "2", "r": "1"})
     assert quorum(table, b"a") == (1, 1, 1) and quorum(table, b"other") == (2, 1, 2)
     table = table.changed(b"a", {"n": "default"})
@@ -67,7 +67,7 @@ def test_invalid_properties_are_refused(bucket: bytes, changes: dict[str, str], 
         table.changed(bucket, changes)
 
 
-def test_a_table_of_given_defaults_follows_nothing() -> None:
+def test_explicit_defaults_do_not_change_with_the_cluster() -> None:
     wanted = BucketProperties(n=1, r=1, w=1, strict=True)
     assert table_with(wanted).properties(b"any") == wanted
 

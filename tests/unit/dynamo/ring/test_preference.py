@@ -33,7 +33,7 @@ def lists(owners: list[int], members: list[Member]) -> PreferenceLists:
     return PreferenceLists(Ring("c" * 32, 1, members, owners))
 
 
-def test_the_walk_goes_clockwise_and_wraps_around() -> None:
+def test_the_preference_list_goes_clockwise_and_wraps_around() -> None:
     walked = lists([1, 2, 3, 4], [member(number) for number in (1, 2, 3, 4)])
     assert walked.of(0, 3).replicas == (1, 2, 3)
     assert walked.of(0, 3).fallbacks == (4,)
@@ -41,14 +41,14 @@ def test_the_walk_goes_clockwise_and_wraps_around() -> None:
     assert walked.of(3, 3).fallbacks == (3,)
 
 
-def test_replicas_skip_a_host_that_has_one_already() -> None:
+def test_replica_placement_skips_a_host_that_already_has_a_replica() -> None:
     walked = lists([1, 2, 3, 1], [member(1, "a"), member(2, "a"), member(3, "b")])
     assert walked.of(0, 2).replicas == (1, 3)
     assert walked.of(0, 2).fallbacks == (2,)
     assert walked.of(1, 2).replicas == (2, 3)
 
 
-def test_members_on_shared_hosts_fill_up_when_hosts_are_too_few() -> None:
+def test_replicas_share_hosts_only_when_there_are_too_few_hosts() -> None:
     walked = lists([1, 2, 3, 4], [member(1, "a"), member(2, "a"), member(3, "b"), member(4, "b")])
     assert walked.of(0, 3).replicas == (1, 3, 2)
     assert walked.of(0, 3).fallbacks == (4,)
@@ -68,7 +68,7 @@ def test_a_cluster_smaller_than_n_has_all_its_members_as_replicas() -> None:
     assert walked.of(1, 3).fallbacks == ()
 
 
-def test_a_member_without_a_token_still_stands_in() -> None:
+def test_a_member_without_a_token_can_still_be_a_fallback() -> None:
     walked = lists([1, 1], [member(1), member(2), member(3)])
     assert walked.of(0, 2).replicas == (1, 2)
     assert walked.of(0, 2).fallbacks == (3,)
@@ -93,7 +93,7 @@ def test_the_first_ring_has_version_one_and_is_balanced() -> None:
     assert sorted(ring.owners) == [1] * 4 + [2] * 4 + [3] * 4 + [4] * 4
 
 
-def test_three_hosts_and_three_replicas_leave_only_the_rotation() -> None:
+def test_three_replicas_on_three_hosts_differ_only_in_their_order() -> None:
     owners = create_ring("c" * 32, [member(1), member(2), member(3)], 16).owners
     assert all(len(set(owners[place : place + 3])) == 3 for place in range(14))
 
@@ -137,7 +137,7 @@ def test_the_number_of_partitions_never_changes() -> None:
         ([1, 2, 3, 1, 2, 3, 1, 9], "numbers that no member has: \\[9\\]"),
     ],
 )
-def test_a_plan_out_of_balance_is_refused_with_the_reason(owners: list[int], message: str) -> None:
+def test_an_unbalanced_plan_is_refused_with_the_reason(owners: list[int], message: str) -> None:
     members = [member(1), member(2), member(3)]
     with pytest.raises(CallerError, match=message):
         check_ring(Ring("c" * 32, 2, members, owners), 3)

@@ -24,7 +24,7 @@ def fields_of(thing: object) -> dict[str, object]:
 
 @pytest.mark.parametrize("members", [1, 3, 7])
 @pytest.mark.parametrize("bucket", [b"unset", b"single", b"wide"])
-def test_a_fixed_view_places_keys_as_a_full_node_does(members: int, bucket: bytes) -> None:
+def test_a_fixed_ring_view_places_keys_like_a_full_node(members: int, bucket: bytes) -> None:
     ring = ring_of(members)
     plain, full = fixed_view(1, ring, TABLE), NodeView(1, ClusterMetadata(ring, TABLE))
     assert described(plain.bucket(bucket)) == described(full.bucket(bucket))

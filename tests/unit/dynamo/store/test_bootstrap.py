@@ -55,7 +55,7 @@ def reply_of(cluster: SmallCluster, number: int, message: Read | Scan) -> ReadRe
 # --- who has to be filled ---
 
 
-def test_a_new_cluster_has_nothing_to_wait_for() -> None:
+def test_a_new_cluster_needs_no_bootstrap() -> None:
     cluster = SmallCluster(anti_entropy=True)
     assert all(filled(cluster, number) and not noted(cluster, number) for number in cluster.nodes)
     assert cluster.values(1, b"k", r=3) == []
@@ -88,7 +88,7 @@ def test_a_restarted_complete_node_serves_immediately() -> None:
     assert filled(cluster, 2)
 
 
-def test_a_peer_that_keeps_hints_is_not_empty() -> None:
+def test_a_peer_that_holds_hints_does_not_count_as_empty() -> None:
     """The hints hold acknowledged writes that exist nowhere else."""
     cluster = SmallCluster(size=4, anti_entropy=True)
     write_replicas, (fallback,) = cluster.preference_list(b"k")
@@ -159,7 +159,7 @@ def test_a_bootstrapping_nodes_record_does_not_count_in_a_strict_bucket(coordina
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("late_ms", [0, 40, 1_500])
 @pytest.mark.parametrize("late", ["second", "third", "neither"])
-def test_a_quorum_read_is_right_at_every_moment(late: str, late_ms: int) -> None:
+def test_a_quorum_read_is_correct_at_every_moment_of_a_bootstrap(late: str, late_ms: int) -> None:
     """This covers writes that the wiped node and one other acknowledged, whichever peer connects first, and however
     late."""
     cluster = SmallCluster(anti_entropy=True)
@@ -188,7 +188,7 @@ def test_a_quorum_read_is_right_at_every_moment(late: str, late_ms: int) -> None
     assert isinstance(answers[-1], GetResult), "and in the end they are answered with the value"
 
 
-def test_a_connection_that_is_lost_for_a_moment_is_waited_for() -> None:
+def test_a_bootstrap_waits_for_a_briefly_lost_connection() -> None:
     cluster = SmallCluster(anti_entropy=True)
     wiped, second, third = cluster.preference_list(b"k")[0]
     acknowledged_by_two(cluster, wiped, second, third)
@@ -403,7 +403,7 @@ def test_a_record_that_fails_to_be_read_locally_holds_back_its_partition(monkeyp
     assert held(cluster, 3) == held(cluster, 1)
 
 
-def test_comparing_one_bucket_on_demand_fills_nothing() -> None:
+def test_repairing_one_bucket_on_demand_does_not_complete_a_bootstrap() -> None:
     cluster = stocked(options=NodeOptions())
     cluster.wipe(3)
     for other in (1, 2):

@@ -21,7 +21,7 @@ from tests.unit.exchange_cluster import exchange, plant, record_of
 from tests.unit.small_cluster import SmallCluster
 
 
-def test_a_key_with_one_replica_is_not_held_back() -> None:
+def test_a_bootstrap_does_not_hold_back_a_key_with_one_replica() -> None:
     """There is no other replica to fill it from."""
     cluster = SmallCluster(size=4, anti_entropy=True)
     set_bucket(cluster, b"one", n="1", r="1", w="1")
@@ -70,7 +70,7 @@ def test_buckets_with_another_n_are_filled_as_well(n: str) -> None:
 
 
 @pytest.mark.extended
-def test_buckets_that_a_new_disk_does_not_know_yet_stay_on_the_list() -> None:
+def test_a_bootstrap_also_fills_buckets_that_the_new_disk_does_not_know_yet() -> None:
     """The node has not yet learned of the bucket for which it holds these partitions."""
     cluster = stocked(size=5)
     set_bucket(cluster, b"wide", n="5", r="2", w="2")
@@ -96,7 +96,7 @@ def test_a_partition_that_has_no_other_replica_any_more_ends_the_bootstrap() -> 
     assert not noted(cluster, 2)
 
 
-def test_differences_are_found_by_comparing_not_by_a_single_request() -> None:
+def test_a_bootstrap_finds_differences_by_comparing_trees() -> None:
     """A peer that was empty when asked, and has received data since, must not mark a store as complete."""
     cluster = SmallCluster(anti_entropy=True)
     plant(cluster, 2, b"k", record_of(b"v"))

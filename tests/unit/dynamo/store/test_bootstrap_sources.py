@@ -17,7 +17,7 @@ from tests.unit.small_cluster import SmallCluster
 
 
 @pytest.mark.extended
-def test_a_peer_that_is_down_is_waited_for() -> None:
+def test_a_bootstrap_waits_for_a_peer_that_is_down() -> None:
     cluster = stocked()
     cluster.kill(1)
     come_back_empty(cluster, 3)
@@ -42,7 +42,7 @@ def test_a_node_that_waits_for_a_peer_pauses_between_exchanges() -> None:
     assert cluster.counter("exchanges") - before < 30, "one in each interval, of two nodes"
 
 
-def test_with_a_larger_w_fewer_peers_are_enough() -> None:
+def test_a_bootstrap_needs_fewer_peers_with_a_larger_w() -> None:
     """A write that all three replicas have acknowledged is on each of them."""
     cluster = SmallCluster(defaults=BucketProperties(n=3, r=1, w=3), anti_entropy=True)
     for key in KEYS:
@@ -54,7 +54,7 @@ def test_with_a_larger_w_fewer_peers_are_enough() -> None:
 
 
 @pytest.mark.slow
-def test_a_peer_that_is_being_filled_itself_proves_nothing() -> None:
+def test_a_peer_that_is_itself_bootstrapping_does_not_count_as_a_source() -> None:
     """Two disks were lost, one after the other, and the node that has everything reboots."""
     cluster = SmallCluster(defaults=BucketProperties(n=3, r=1, w=3), anti_entropy=True)
     for key in KEYS:
@@ -73,7 +73,7 @@ def test_a_peer_that_is_being_filled_itself_proves_nothing() -> None:
     assert all(cluster.values(3, key) == [b"v-" + key] for key in KEYS)
 
 
-def test_two_that_are_filled_at_once_do_not_wait_for_each_other() -> None:
+def test_two_bootstrapping_nodes_do_not_wait_for_each_other() -> None:
     cluster = stocked()
     cluster.wipe(2)
     cluster.wipe(3)
@@ -164,7 +164,7 @@ def test_keys_that_a_power_loss_may_have_dropped_are_not_reported_as_absent() ->
     assert cluster.values(1, b"k", r=2) == [b"v"]
 
 
-def test_a_suspect_copy_does_not_wait_for_peers_that_are_down() -> None:
+def test_a_store_that_may_have_lost_writes_does_not_wait_for_peers_that_are_down() -> None:
     """The copy lacks only a few seconds of writes."""
     cluster = after_a_power_cut()
     cluster.kill(2)
@@ -176,7 +176,7 @@ def test_a_suspect_copy_does_not_wait_for_peers_that_are_down() -> None:
     assert cluster.values(1, b"none", r=2) == []
 
 
-def test_a_suspect_copy_serves_alone_after_a_while() -> None:
+def test_a_store_that_may_have_lost_writes_serves_alone_after_a_while() -> None:
     cluster = after_a_power_cut()
     cluster.kill(2)
     cluster.kill(3)
@@ -187,7 +187,7 @@ def test_a_suspect_copy_serves_alone_after_a_while() -> None:
     assert cluster.values(1, b"none", r=1) == []
 
 
-def test_a_copy_stays_suspect_after_another_restart() -> None:
+def test_a_store_that_may_have_lost_writes_stays_suspect_after_another_restart() -> None:
     cluster = after_a_power_cut()
     cluster.boot(1)
     assert not filled(cluster, 1)
@@ -197,7 +197,7 @@ def test_a_copy_stays_suspect_after_another_restart() -> None:
     until_filled(cluster, 1)
 
 
-def test_no_copy_is_suspect_if_every_write_is_synced() -> None:
+def test_a_store_is_never_suspect_if_every_write_is_synced() -> None:
     cluster = after_a_power_cut("fsync")
     cluster.join(1)
     assert filled(cluster, 1)

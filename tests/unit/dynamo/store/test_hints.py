@@ -65,7 +65,7 @@ def test_a_hint_is_packed_with_its_key_and_every_flipped_bit_is_detected() -> No
         unpack_hint(hint_key(4, KEY), stored)
 
 
-def test_later_writes_are_merged() -> None:
+def test_later_writes_are_merged_into_the_existing_hint() -> None:
     bench = Bench()
     bench.keep(3, body=record(7))
     bench.keep(3, body=record(8))
@@ -76,7 +76,7 @@ def test_later_writes_are_merged() -> None:
     assert bench.store.by_replica[3].hints == 1
 
 
-def test_counts_are_exact_and_survive_a_restart() -> None:
+def test_hint_counts_are_exact_and_survive_a_restart() -> None:
     bench = Bench()
     for home in (3, 4):
         for index in range(5):
@@ -132,7 +132,7 @@ def test_a_hint_that_was_written_to_meanwhile_is_not_removed() -> None:
     assert bench.store.by_replica == {}
 
 
-def test_pages_go_in_key_order_and_stay_within_one_replica() -> None:
+def test_hint_pages_are_in_key_order_and_cover_one_replica_each() -> None:
     bench = Bench()
     keys = [KEY + bytes([value]) for value in (9, 0, 255, 4)]
     for home in (2, 3, 4):
@@ -162,7 +162,7 @@ def test_a_damaged_hint_is_reported_never_used_and_replaced_by_the_next() -> Non
     assert (bench.store.by_replica[3].hints, bench.store.size_bytes) == (1, bench.stored_bytes())
 
 
-def test_hints_are_merged_across_replicas_and_the_actor_is_that_of_one_hint() -> None:
+def test_hints_for_different_replicas_are_merged_and_use_the_actor_of_one_of_them() -> None:
     """Two hints of one key at one node: each has an actor of its own, and only the later one vouches for both."""
     bench = Bench()
     early, late, elsewhere = make_actor(1, 7), make_actor(1, 8), make_actor(2, 9)
@@ -189,7 +189,7 @@ def test_a_new_hint_for_a_key_is_visible_in_the_same_loop_turn() -> None:
     assert not bench.store.holds(KEY)
 
 
-def test_a_page_can_be_limited_to_one_partition() -> None:
+def test_a_page_of_hints_can_be_limited_to_one_partition() -> None:
     bench = Bench()
     keys = [b"\x00\x01\x01ba", b"\x00\x01\x01bb", b"\x00\x02\x01ba"]
     for home in (3, 4):

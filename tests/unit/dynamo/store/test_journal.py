@@ -119,7 +119,7 @@ def test_trees_are_rebuilt_if_the_journal_cannot_be_trusted(damage):
 
 
 @pytest.mark.parametrize("stops_cleanly", [True, False])
-def test_trees_include_the_writes_of_0_11_during_a_rollback(stops_cleanly):
+def test_trees_include_writes_made_during_a_rollback_to_release_0_11(stops_cleanly):
     cluster = filled(300, size=1, level=10)
     cluster.kill(1)
     engine, trees = cluster.engines[1], cluster.nodes[1].trees

@@ -109,12 +109,12 @@ def bench(monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
     yield made
 
 
-def test_the_number_of_leaves_is_bounded_both_ways() -> None:
+def test_the_number_of_tree_leaves_has_a_lower_and_an_upper_bound() -> None:
     assert [leaves_per_partition(1 << power) for power in (0, 8, 10, 14)] == [LEAVES_MAX, LEAVES_MAX, 256, 16]
     assert all((1 << power) * leaves_per_partition(1 << power) <= LEAVES_TOTAL for power in range(15))
 
 
-def test_a_forest_keeps_its_trees_apart_and_hands_out_copies() -> None:
+def test_a_forest_keeps_its_hash_trees_separate_and_returns_copies() -> None:
     forest = Forest(3, 16)
     forest.update(b"\x00\x01key", 6)
     before = forest.tree(1)
@@ -129,7 +129,7 @@ def test_a_forest_keeps_its_trees_apart_and_hands_out_copies() -> None:
     assert forest.roots[0] == 0 and not forest.empty(0), "a root of 0 does not mean that there is nothing"
 
 
-def test_a_write_is_in_the_tree_in_the_same_turn(bench: Bench) -> None:
+def test_a_write_updates_the_hash_tree_in_the_same_loop_turn(bench: Bench) -> None:
     before = bench.trees.root(1, 1)
     bench.write(KEYS[0], b"second")
     assert bench.trees.root(1, 1) != before
@@ -168,7 +168,7 @@ def test_a_record_that_replaced_a_damaged_one_counts_once_after_a_crash(bench: B
 
 @pytest.mark.parametrize("index", [0, 1])
 @pytest.mark.parametrize("spoil", ["missing", "flipped", "cut", "moved"])
-def test_a_damaged_document_costs_only_one_scan(bench: Bench, index: int, spoil: str) -> None:
+def test_a_damaged_saved_tree_costs_only_one_scan(bench: Bench, index: int, spoil: str) -> None:
     bench.node.stop()
     data, key = bench.cluster.engines[1].data, bench.documents()[index]
     value = data.pop((Space.META, key))
@@ -227,7 +227,7 @@ def test_a_write_during_the_scan_counts_once(bench: Bench, written: int) -> None
         assert bench.exact()
 
 
-def test_a_step_sees_writes_queued_in_its_own_loop_turn(bench: Bench) -> None:
+def test_a_scan_step_sees_writes_queued_in_its_own_loop_turn(bench: Bench) -> None:
     for key in (KEYS[0], KEYS[5], b"\x00\x01\x01b00", b"\x00\x01\x01cx"):
         bench.trees.rebuild(1)
         bench.write(key, b"queued, and not flushed when the first step runs")
@@ -271,7 +271,7 @@ def test_the_scan_waits_while_the_disk_has_failed(bench: Bench) -> None:
 
 
 @pytest.mark.sources
-def test_a_step_is_bounded_in_bytes(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_scan_step_is_bounded_in_bytes(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(trees_module, "SCAN_RECORDS_PER_OPERATION", 1_000)
     monkeypatch.setattr(trees_module, "STEP_BYTES_MAX", 60)
     bench.walk_past(2)
@@ -338,7 +338,7 @@ def test_a_cached_damaged_record_is_ignored_once_the_scan_has_seen_it(
 
 
 @pytest.mark.sources
-def test_more_damage_than_can_be_tracked_costs_only_scans(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_untrackable_amounts_of_damage_only_cause_extra_scans(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(trees_module, "DAMAGED_KEYS_MAX", 2)
     for key in KEYS[:5]:
         bench.damage(key)
@@ -378,7 +378,7 @@ def test_a_bucket_with_another_n_has_trees_of_its_own() -> None:
         assert differing(node, digests_in(cluster.engines[number])) == []
 
 
-def test_a_new_n_needs_no_scan_without_records_and_other_properties_need_none(bench: Bench) -> None:
+def test_only_a_new_n_for_a_nonempty_bucket_needs_a_tree_scan(bench: Bench) -> None:
     cluster = SmallCluster(3, PARTITIONS)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"n": "2", "w": "1"}, reply))
     cluster.world.run(2)

@@ -24,7 +24,7 @@ NOW_MS = 1_750_000_000_000
 
 @examples(30)
 @given(st.integers(1, 65_535), st.integers(0, EPOCH_MASK))
-def test_an_actor_is_its_member_and_its_epoch(member: int, epoch: int) -> None:
+def test_an_actor_id_encodes_its_member_and_its_epoch(member: int, epoch: int) -> None:
     actor = make_actor(member, epoch)
     assert (member_of(actor), epoch_of(actor)) == (member, epoch)
     assert 0 < actor < 1 << 64
@@ -36,7 +36,7 @@ def test_values_that_do_not_fit_an_actor_raise_an_assertion(member: int, epoch: 
         make_actor(member, epoch)
 
 
-def test_a_store_trusts_its_own_marker_at_or_above_the_floor() -> None:
+def test_a_store_reuses_its_own_epoch_marker_unless_it_is_below_the_epoch_floor() -> None:
     assert vouches(make_actor(3, 10), 10, 3)
     assert vouches(make_actor(3, 11), 10, 3)
     assert not vouches(make_actor(3, 9), 10, 3), "from before an unclean stop"
@@ -45,7 +45,7 @@ def test_a_store_trusts_its_own_marker_at_or_above_the_floor() -> None:
     assert not vouches(0, 0, 0), "no marker is nobody's"
 
 
-def test_epochs_are_minted_in_order_and_below_the_ceiling_only() -> None:
+def test_epochs_are_issued_in_order_and_only_below_the_reserved_ceiling() -> None:
     counter = EpochCounter(member=5, next_epoch=100)
     assert counter.needs_reservation(1)
     with pytest.raises(AssertionError, match="reserved durably"):
@@ -63,7 +63,7 @@ def test_epochs_are_minted_in_order_and_below_the_ceiling_only() -> None:
 
 @examples(30)
 @given(st.lists(st.tuples(st.integers(1, 5), st.integers(0, 9)), max_size=20))
-def test_no_actor_is_minted_twice_over_any_number_of_crashes(incarnations: list[tuple[int, int]]) -> None:
+def test_no_actor_id_is_issued_twice_over_any_number_of_crashes(incarnations: list[tuple[int, int]]) -> None:
     """Each incarnation reserves a block, mints some of it, and crashes; only the ceiling was made durable."""
     durable = first_epoch(NOW_MS, 1)
     minted = []
@@ -81,13 +81,13 @@ def test_a_fresh_store_begins_above_every_epoch_of_its_former_incarnation() -> N
     assert first_epoch(NOW_MS + 2_000, 0) > former + 100_000
 
 
-def test_two_stores_created_in_one_second_differ_only_by_the_random_bits() -> None:
+def test_the_epochs_of_two_stores_created_in_one_second_differ_only_in_the_random_bits() -> None:
     births = {first_epoch(NOW_MS, bits) for bits in range(1 << BIRTH_RANDOM_BITS)}
     assert len(births) == 1 << BIRTH_RANDOM_BITS
     assert max(births) < first_epoch(NOW_MS + 1_000, 0)
 
 
-def test_epochs_last_for_decades() -> None:
+def test_the_epoch_range_lasts_for_decades() -> None:
     in_2080_ms = 3_471_292_800_000
     assert first_epoch(in_2080_ms, 0) <= EPOCH_MASK - (1 << 32)
 

@@ -43,7 +43,7 @@ def values(record, now_ms=1_000):
     return [sibling.value for sibling in live_siblings(record, now_ms)]
 
 
-def test_the_papers_figure_3_is_reproduced():
+def test_versions_evolve_as_in_figure_3_of_the_dynamo_paper():
     x, y, z = Replica(1), Replica(2), Replica(3)
     x.put(b"D2", x.put(b"D1"))
     y.put(b"D3", context_of(x.record))
@@ -85,7 +85,7 @@ def test_a_delete_leaves_a_concurrent_value():
     assert values(sync(one.record, other.record)) == [b"new"]
 
 
-def test_the_last_write_wins_but_never_over_its_successor():
+def test_last_write_wins_never_prefers_a_write_over_its_causal_successor():
     fast, slow = Replica(1, now_ms=9_000), Replica(2)
     seen = fast.put(b"fast", last_write_wins=True)
     slow.put(b"concurrent", last_write_wins=True)

@@ -27,7 +27,7 @@ class Store:
         return epochs
 
 
-def test_no_epoch_is_minted_twice_over_any_number_of_restarts() -> None:
+def test_no_epoch_is_issued_twice_over_any_number_of_restarts() -> None:
     store = Store()
     minted: list[int] = []
     for _ in range(5):
@@ -37,7 +37,9 @@ def test_no_epoch_is_minted_twice_over_any_number_of_restarts() -> None:
     assert minted == sorted(set(minted))
 
 
-def test_a_slow_disk_makes_minting_wait_with_a_clear_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_writes_that_need_a_new_epoch_get_a_clear_refusal_while_the_disk_is_slow(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(epochs_module, "EPOCHS_PER_BLOCK", 4)
     monkeypatch.setattr(epochs_module, "EPOCHS_MARGIN", 2)
     store = Store()
@@ -55,7 +57,7 @@ def test_a_slow_disk_makes_minting_wait_with_a_clear_refusal(monkeypatch: pytest
     assert len(set(minted)) == 5
 
 
-def test_the_floor_rises_only_after_a_stop_that_may_have_lost_writes() -> None:
+def test_the_epoch_floor_rises_only_after_a_stop_that_may_have_lost_writes() -> None:
     store = Store()
     first = store.open()
     store.world.run(1)
@@ -68,7 +70,7 @@ def test_the_floor_rises_only_after_a_stop_that_may_have_lost_writes() -> None:
     assert store.open(may_have_lost_writes=False).floor == raised, "the floor is kept"
 
 
-def test_a_failed_reservation_fences_the_node() -> None:
+def test_a_failed_epoch_reservation_fences_the_node() -> None:
     store = Store()
     store.engine.failure = StorageError("No space left on device")
     store.open()

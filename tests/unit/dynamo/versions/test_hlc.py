@@ -34,14 +34,14 @@ def test_ticks_grow_while_the_wall_clock_goes_back() -> None:
     assert clock.tick(NOW_MS - HOUR_MS) == before + 1
 
 
-def test_a_context_within_the_skew_is_followed() -> None:
+def test_the_clock_follows_a_context_within_the_allowed_skew() -> None:
     clock = HybridLogicalClock(SKEW_MAX_MS)
     after = NOW_MS + SKEW_MAX_MS - 1 << LOGICAL_BITS
     assert clock.tick(NOW_MS, after) == after + 1
     assert clock.tick(NOW_MS) == after + 2
 
 
-def test_a_context_beyond_the_skew_is_answered_and_not_followed() -> None:
+def test_a_context_beyond_the_allowed_skew_is_accepted_without_advancing_the_clock() -> None:
     clock = HybridLogicalClock(SKEW_MAX_MS)
     far = NOW_MS + HOUR_MS << LOGICAL_BITS
     assert clock.tick(NOW_MS, far) == far + 1
@@ -49,7 +49,7 @@ def test_a_context_beyond_the_skew_is_answered_and_not_followed() -> None:
     assert clock.tick(NOW_MS) >> LOGICAL_BITS == NOW_MS
 
 
-def test_a_peer_is_followed_up_to_the_skew_and_no_further() -> None:
+def test_the_clock_follows_a_peer_only_up_to_the_allowed_skew() -> None:
     clock = HybridLogicalClock(SKEW_MAX_MS)
     believable = NOW_MS + SKEW_MAX_MS << LOGICAL_BITS
     assert not clock.observe(believable + (1 << LOGICAL_BITS), NOW_MS)

@@ -30,7 +30,7 @@ from tests.unit.metadata.paxos.votes import chain, decide, refusal, ring, save, 
 # --- Nothing leaves before it is durable ---------------------------------------------------------------------------
 
 
-def test_a_reply_is_not_available_before_its_state_was_mistaken_for_writing() -> None:
+def test_a_voter_does_not_reply_before_its_state_is_handed_to_the_disk() -> None:
     one = ring(1)
     voter = chain(2, one)
     held = voter.on_prepare(1, rc.Prepare(one.id, Ballot(1, 1)))
@@ -41,7 +41,7 @@ def test_a_reply_is_not_available_before_its_state_was_mistaken_for_writing() ->
     assert held.saved() == rc.Promise(one.id, Ballot(1, 1), None)
 
 
-def test_a_repeated_request_waits_for_the_same_write() -> None:
+def test_a_repeated_request_waits_for_the_same_disk_write() -> None:
     one, question = ring(1), rc.Prepare(ring(1).id, Ballot(1, 1))
     voter = chain(2, one)
     first = voter.on_prepare(1, question)
@@ -51,7 +51,7 @@ def test_a_repeated_request_waits_for_the_same_write() -> None:
     assert voter.on_prepare(1, question).take() is None, "now it is"
 
 
-def test_a_state_that_is_written_late_is_the_newest_one() -> None:
+def test_a_delayed_disk_write_stores_the_newest_voter_state() -> None:
     one, two = ring(1), ring(2)
     voter = chain(2, one)
     early = voter.on_prepare(1, rc.Prepare(one.id, Ballot(1, 1)))
@@ -190,7 +190,7 @@ def test_the_highest_vote_among_the_promises_is_proposed() -> None:
     ]
 
 
-def test_only_voters_of_the_base_ring_count_once_each_and_for_this_attempt() -> None:
+def test_a_vote_counts_once_per_voter_of_the_base_ring_and_only_for_its_attempt() -> None:
     proposer = attempt()
     base, ballot = proposer.base.id, proposer.ballot
     useless: list[tuple[int, rc.Reply]] = [
@@ -237,7 +237,7 @@ FOREIGN = msgspec.structs.replace(ring(9), cluster_id="d" * 32)
 
 
 @pytest.mark.parametrize("told", [None, ring(1), ring(9, ()), FOREIGN])
-def test_a_refusal_with_a_ring_that_is_not_newer_is_only_a_refusal(told: RingValue | None) -> None:
+def test_a_refusal_without_a_newer_ring_counts_as_a_plain_refusal(told: RingValue | None) -> None:
     proposer = attempt()
     refused = rc.Refusal(proposer.base.id, proposer.ballot, Reason.OUTDATED, ring=told)
     proposer.on_reply(2, refused)
@@ -263,7 +263,7 @@ def test_a_voter_that_is_behind_is_sent_the_ring_a_bounded_number_of_times() -> 
     assert sent == [[question]] * CATCH_UPS_MAX + [[], []]
 
 
-def test_an_attempt_can_be_late_once() -> None:
+def test_an_attempt_reports_that_it_is_late_only_once() -> None:
     proposer = attempt()
     proposer.on_timeout()
     assert proposer.outcome is not None
@@ -299,7 +299,7 @@ def test_two_concurrent_joins_both_succeed() -> None:
     assert decide(chains, 2, ring(3, (1, 2, 3, 4, 5))).voters == (1, 2, 3, 4, 5)
 
 
-def test_retries_wait_longer_at_random_and_end() -> None:
+def test_proposal_retries_back_off_randomly_and_are_bounded() -> None:
     rng = SeededRng(Random(5))
     first = [retry_delay_ms(1, rng) for _ in range(50)]
     later = [retry_delay_ms(ATTEMPTS_MAX - 1, rng) for _ in range(50)]
@@ -338,7 +338,7 @@ def test_a_fork_is_kept_and_reported_until_another_force() -> None:
     assert save(node.learn(ring(6, forced=2))) is Verdict.ADOPTED
 
 
-def test_force_outranks_and_is_served_once_it_is_durable() -> None:
+def test_a_forced_ring_outranks_others_and_is_served_once_it_is_durable() -> None:
     node = chain(1, ring(4))
     forced = ring(5, (1,), forced=1)
     held = node.force(forced)

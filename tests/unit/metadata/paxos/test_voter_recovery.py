@@ -42,7 +42,7 @@ def test_a_wiped_voter_abstains_on_the_ring_it_knows_and_votes_on_the_next() -> 
     assert isinstance(save(wiped.on_prepare(2, rc.Prepare(two.id, Ballot(1, 2)))), rc.Promise)
 
 
-def test_without_recovery_no_number_of_rings_restores_the_vote() -> None:
+def test_a_wiped_voter_never_votes_again_without_recovery() -> None:
     wiped = chain(1, ring(1), Memory.LOST)
     save(wiped.learn(ring(2)))
     save(wiped.learn(ring(3)))
@@ -143,7 +143,7 @@ def test_an_abstaining_voter_keeps_asking_until_no_vote_is_in_progress() -> None
     assert recover_voter(chain(1, one, Memory.LOST), forgetful).memory is Memory.RECOVERED
 
 
-def test_a_member_without_a_vote_recovers_as_well() -> None:
+def test_a_non_voting_member_recovers_as_well() -> None:
     """A joining node that lost its disk during its plan is no voter, but still asks all voters."""
     one = ring(1)
     wiped = chain(9, one, Memory.LOST)
@@ -173,7 +173,7 @@ def test_a_voter_in_a_new_cluster_remembers_what_it_accepted() -> None:
     assert recovery.memory is None
 
 
-def test_a_vote_that_was_lost_cannot_count_beside_a_second_one() -> None:
+def test_a_vote_lost_with_a_disk_does_not_count_together_with_a_second_vote() -> None:
     """Voter 1 votes for 2's ring, loses its disk while the answer is in flight, and could then vote for 3's ring
     too."""
     chains = founded()
@@ -195,7 +195,7 @@ def test_a_vote_that_was_lost_cannot_count_beside_a_second_one() -> None:
     assert proposer.outcome is not None and proposer.outcome.end is End.LATE
 
 
-def test_a_second_attempt_ends_the_first() -> None:
+def test_a_second_proposal_attempt_ends_the_first() -> None:
     node = chain(1, ring(1))
     first: Proposer = save(node.begin(ring(2)))
     second: Proposer = save(node.begin(ring(2)))
@@ -217,7 +217,7 @@ def test_a_ballot_of_an_earlier_incarnation_is_not_used_again() -> None:
     assert proposer.ballot == Ballot(8, 1)
 
 
-def test_a_lone_voter_votes_at_once_unless_it_turns_out_that_it_was_one_of_many() -> None:
+def test_a_wiped_lone_voter_votes_immediately_unless_it_finds_that_it_had_peers() -> None:
     alone = ring(1, (1,))
     for version, memory in ((2, Memory.RECOVERED), (3, Memory.LOST), (40, Memory.LOST)):
         node = founded((1,))[1]
@@ -267,7 +267,7 @@ def forced_upon(base: RingValue, voters: tuple[int, ...], forces: int = 1) -> Ri
     return ring(base.version + forces * FORCED_VERSIONS, voters, forced=base.forced + forces)
 
 
-def test_a_forced_ring_may_be_forgotten_where_not_all_have_answered() -> None:
+def test_a_recovery_that_not_all_voters_answered_may_have_missed_a_forced_ring() -> None:
     """Member 1 forces out member 6. Member 2 votes on top of that ring, is wiped, and meets three that never saw it."""
     one = ring(1, (1, 2, 3, 4, 5, 6))
     forced = forced_upon(one, (1, 2, 3, 4, 5))
@@ -312,7 +312,7 @@ def test_a_founder_accepts_a_ring_forced_on_its_first_ring_or_the_next_one() -> 
         assert node.memory is memory, "somebody remembers more"
 
 
-def test_who_is_lost_and_has_heard_of_all_is_so_no_more_with_the_next_force() -> None:
+def test_a_wiped_voter_that_has_heard_from_all_peers_recovers_with_the_next_forced_ring() -> None:
     one, left = ring(1, (1, 2, 3, 4, 5)), (1, 2, 3)
     stuck = forced_upon(one, left)
     nodes = {1: chain(1, stuck), 2: chain(2, stuck, Memory.LOST), 3: chain(3, stuck, Memory.LOST)}

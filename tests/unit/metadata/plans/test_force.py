@@ -23,7 +23,7 @@ def moved(number: int, **changes: str) -> Member:
     return msgspec.structs.replace(member(number), **{"peer_address": "elsewhere:7600", **changes})
 
 
-def test_a_member_moves_in_one_version_and_nothing_else_changes() -> None:
+def test_an_address_change_takes_one_ring_version_and_changes_nothing_else() -> None:
     ring = ring_of(3)
     after = move_member(ring, moved(2, name="new"))
     assert (after.version, after.owners, after.transition) == (2, ring.owners, None)
@@ -31,7 +31,7 @@ def test_a_member_moves_in_one_version_and_nothing_else_changes() -> None:
     assert (after.departed, after.last_number) == ([], 3)
 
 
-def test_a_member_moves_during_a_plan_and_the_plan_continues() -> None:
+def test_a_member_can_change_its_address_during_a_plan() -> None:
     ring = ring_of(3)
     first = start(ring, plan_weight(ring, [2], 3, [DEFAULT]))
     there = msgspec.structs.replace(first.member(2), peer_address="elsewhere:7600")
@@ -44,7 +44,7 @@ def test_a_member_moves_during_a_plan_and_the_plan_continues() -> None:
     assert abort(after).member(2) == msgspec.structs.replace(there, weight=1), "what the plan gave is taken back"
 
 
-def test_a_move_that_also_changes_something_else_is_refused() -> None:
+def test_an_address_change_that_also_changes_something_else_is_refused() -> None:
     ring = ring_of(3)
     refusals = [
         ("already has this name and these addresses", member(2)),
@@ -95,7 +95,7 @@ def test_no_node_waits_for_members_that_a_forced_ring_omits() -> None:
     assert may_advance(JointPlacements(second), dict.fromkeys(numbers, at + 1), filled, [DEFAULT]) is None
 
 
-def test_forcing_a_ring_ends_a_plan_on_the_side_that_serves_reads() -> None:
+def test_forcing_a_ring_ends_a_plan_and_keeps_the_replicas_that_serve_reads() -> None:
     ring = ring_of(4)
     first = start(ring, plan_replace(ring, [4], [member(5)], [DEFAULT]))
     early, _ = plan_force(first, [3, 5], [DEFAULT])

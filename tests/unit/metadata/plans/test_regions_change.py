@@ -58,7 +58,7 @@ def test_a_region_joins_by_one_plan_and_leaves_by_one() -> None:
     cluster.check_data(KEYS, lambda key: b"v-" + key)
 
 
-def test_plans_within_one_region_have_no_consequences_for_regions() -> None:
+def test_plans_within_one_region_report_no_effect_on_regions() -> None:
     cluster = MembershipCluster(3)
     cluster.wait_to_join(4)
     assert "consequences" not in cluster.plan(1, MembershipChange("join", "n4"))
@@ -117,7 +117,7 @@ def test_unknown_regions_are_refused_with_their_name() -> None:
         ("", "eu", ""),
     ],
 )
-def test_a_node_says_if_its_configuration_has_another_region(
+def test_a_node_reports_that_its_configured_region_differs_from_the_ring(
     configured: str, known: str, advice: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     reloading = Reloading(NodeConfiguration(region=configured), None)

@@ -29,7 +29,7 @@ def joined(ring: StagedRing, number: int) -> StagedRing:
 # Stages.
 
 
-def test_a_join_goes_through_three_versions() -> None:
+def test_a_join_takes_three_ring_versions() -> None:
     ring = ring_of(3)
     plan = plan_join(ring, [member(4)], [DEFAULT])
     first = start(ring, plan)
@@ -51,7 +51,7 @@ def test_a_staged_ring_is_sent_and_stored_completely() -> None:
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(ring), type=StagedRing) == ring
 
 
-def test_a_leaver_takes_part_until_the_end_and_has_departed_then() -> None:
+def test_a_leaving_member_takes_part_until_the_plan_ends() -> None:
     ring = ring_of(4)
     first = start(ring, plan_leave(ring, [2], [DEFAULT]))
     assert [one.number for one in first.members] == [1, 2, 3, 4]
@@ -80,7 +80,7 @@ def test_an_aborted_plan_leaves_the_ring_as_it_was() -> None:
     assert plan_join(back, [member(5)], [DEFAULT])
 
 
-def test_a_newcomer_that_never_connected_has_not_departed() -> None:
+def test_a_joining_node_that_never_connected_is_not_recorded_as_departed() -> None:
     ring = ring_of(3)
     back = abort(connecting(start(ring, plan_join(ring, [member(4)], [DEFAULT]))))
     assert back.departed == [], "it may try again"
@@ -95,7 +95,7 @@ def test_a_plan_cannot_be_aborted_once_reads_have_moved() -> None:
         abort(ring)
 
 
-def test_a_change_that_moves_no_replica_is_one_version() -> None:
+def test_a_change_that_moves_no_replica_takes_one_ring_version() -> None:
     ring = ring_of(3)
     plan = plan_weight(ring, [2], 1, [DEFAULT])
     after = start(ring, plan)
@@ -116,7 +116,7 @@ def test_moving_owners_goes_through_stages_even_if_all_members_are_replicas() ->
 # Plans.
 
 
-def test_a_plan_says_what_moves() -> None:
+def test_a_plan_lists_the_data_that_moves() -> None:
     ring = ring_of(3, 64)
     plan = plan_join(ring, [member(4)], [DEFAULT, Quorum(1, 1, 1)])
     assert plan.fewest_moves == len(plan.moves) == 16
@@ -194,7 +194,7 @@ def clone(original: Member, **changes: str) -> Member:
     return msgspec.structs.replace(original, **changes)
 
 
-def test_a_small_cluster_may_grow_although_it_is_short_of_hosts() -> None:
+def test_a_small_cluster_may_grow_even_if_it_still_has_too_few_hosts() -> None:
     ring = ring_of(2)
     assert len(joined(ring, 3).members) == 3
     assert plan_join(ring, [on_host(3, "h1")], [DEFAULT]).moves
@@ -265,11 +265,11 @@ def test_a_plan_reports_what_it_waits_for() -> None:
         (Waiting("confirmation", (3, 9), 1, 7), "7 partitions wait until 1 of n3, member 9 confirms the ring"),
     ],
 )
-def test_waits_are_worded_correctly_for_one_and_for_several(waiting: Waiting, text: str) -> None:
+def test_wait_messages_use_the_right_singular_and_plural(waiting: Waiting, text: str) -> None:
     assert waiting.text({3: "n3", 4: "n4", 5: "n5"}) == text
 
 
-def test_the_smallest_quorums_in_use_decide_and_readers_without_a_promise_do_not() -> None:
+def test_a_plan_is_paced_by_the_smallest_quorums_that_guarantee_consistency() -> None:
     second = JointPlacements(chain((1, 2, 3), (4, 1, 2))[2])
     confirmed = {1: 3, 2: 3}
     assert may_advance(second, confirmed, {}, [DEFAULT, Quorum(3, 1, 1)]) is None
@@ -277,7 +277,7 @@ def test_the_smallest_quorums_in_use_decide_and_readers_without_a_promise_do_not
     assert waiting is not None and waiting.members == (3,)
 
 
-def test_a_newcomer_is_compared_with_all_reachable_replicas_and_waits_for_enough() -> None:
+def test_a_joining_node_syncs_with_all_reachable_replicas_and_waits_for_enough_of_them() -> None:
     placed = JointPlacements(chain((1, 2, 3), (4, 1, 2))[1]).of(0, 3)
     assert sources_awaited(placed.sides[0], [], [], [], [DEFAULT]) == [1, 2, 3]
     assert sources_awaited(placed.sides[0], [1, 2], [], [], [DEFAULT]) == [3], "3 can be asked, so it is"
@@ -397,7 +397,7 @@ def test_writes_continue_if_the_joining_node_dies() -> None:
     assert JointPlacements(abort(joint)).of(0, 3).sides == ((1, 2, 3),)
 
 
-def test_no_two_replicas_on_one_host_at_any_stage() -> None:
+def test_no_two_replicas_share_a_host_at_any_plan_stage() -> None:
     ring = staged(create_ring("c" * 32, [on_host(number, f"h{(number + 1) // 2}") for number in range(1, 7)], 32))
     plan = plan_replace(ring, [1], [on_host(7, "h1")], [DEFAULT])
     reading_old = start(ring, plan)
@@ -424,7 +424,7 @@ def test_preference_lists_are_full_at_every_step_of_a_join_and_no_unfilled_node_
                 assert placed.changing or 4 in placed.fallbacks
 
 
-def test_a_joiner_does_not_fill_up_a_side_that_is_short() -> None:
+def test_a_joining_node_is_not_added_to_a_short_list_of_old_replicas() -> None:
     """Two nodes, n = 3: the newcomer is no replica of the side before, although a place is free there."""
     ring = ring_of(2)
     placements = JointPlacements(start(ring, plan_join(ring, [member(3)], [DEFAULT])))
@@ -433,7 +433,7 @@ def test_a_joiner_does_not_fill_up_a_side_that_is_short() -> None:
         assert (sorted(placed.sides[0]), sorted(placed.sides[1])) == ([1, 2], [1, 2, 3])
 
 
-def test_settling_an_ordinary_ring_keeps_its_history() -> None:
+def test_settling_a_ring_without_a_plan_keeps_its_history() -> None:
     ring = msgspec.structs.replace(ring_of(3), departed=[Departed(9, "9" * 32)])
     side = plan_weight(ring, [1], 3, [DEFAULT]).after
     assert steady_ring(ring, side).departed == ring.departed

@@ -45,7 +45,7 @@ def through(present: ClusterMetadata) -> ClusterMetadata:
     return present
 
 
-def test_a_cluster_that_grows_from_one_node_gets_its_copies(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_cluster_that_grows_from_one_node_raises_its_replica_count(monkeypatch: pytest.MonkeyPatch) -> None:
     present = cluster(1, BucketTable(1, buckets={b"lasting": BucketSettings(ttl=9), b"one": ONE}))
     seen = []
     for number in range(2, 6):
@@ -65,7 +65,7 @@ def test_workers_of_a_machine_are_one_host() -> None:
     assert hosts_of(nodes) == 3, "nodes that share a machine and are started by themselves are kept apart"
 
 
-def test_copies_never_become_fewer_automatically() -> None:
+def test_the_replica_count_never_drops_automatically() -> None:
     present = cluster(4)
     left = started(present, *plan_with_copies(present, lambda used: plan_leave(present.ring, [4], used)))
     assert through(left).buckets == present.buckets

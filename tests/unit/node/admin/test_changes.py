@@ -27,7 +27,7 @@ def names(cluster: MembershipCluster, node: int) -> list[str]:
     return sorted(cluster.nodes[node].view.metadata.users)
 
 
-def test_a_change_applies_on_all_nodes_when_it_is_answered() -> None:
+def test_a_user_change_applies_on_all_nodes_by_the_time_it_is_answered() -> None:
     cluster = MembershipCluster(3)
     seen: list[int] = []
     cluster.nodes[3].watch_ring(lambda _: seen.append(len(names(cluster, 3))))
@@ -52,7 +52,7 @@ def test_two_concurrent_changes_both_succeed() -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("end", ["finished", "taken back", "forced"])
-def test_users_outlive_every_other_change(end: str) -> None:
+def test_users_survive_all_other_metadata_changes(end: str) -> None:
     cluster = MembershipCluster(4)
     set_user(cluster, 1, "shop")
     cluster.begin(1, MembershipChange("leave", "n4"))
@@ -69,7 +69,7 @@ def test_users_outlive_every_other_change(end: str) -> None:
     assert names(cluster, 1) == ["ops", "shop"]
 
 
-def test_a_minority_changes_nothing() -> None:
+def test_a_minority_cannot_change_users() -> None:
     cluster = MembershipCluster(3)
     cluster.kill(2)
     cluster.kill(3)

@@ -19,7 +19,7 @@ def table(*changes: tuple[bytes, dict[str, str]]) -> BucketTable:
     return made
 
 
-def test_settings_that_only_the_other_ring_has_are_applied_again(caplog: pytest.LogCaptureFixture) -> None:
+def test_settings_from_the_losing_ring_of_a_fork_are_applied_again(caplog: pytest.LogCaptureFixture) -> None:
     present = table((b"a", {"ttl": "5"}), (b"b", {"conflicts": "lww"}))
     other = table((b"a", {"ttl": "5", "strict": "true"}), (b"c", {"n": "2"}), (DEFAULTS, {"durability": "fsync"}))
     assert lost_settings(present, other) == {
@@ -30,7 +30,7 @@ def test_settings_that_only_the_other_ring_has_are_applied_again(caplog: pytest.
     assert not caplog.records
 
 
-def test_of_two_decisions_that_contradict_each_other_one_stays_and_both_are_reported(
+def test_a_fork_keeps_one_of_two_conflicting_decisions_and_reports_both(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     assert lost_settings(table((b"a", {"ttl": "5"})), table((b"a", {"ttl": "9"}))) == {}

@@ -54,7 +54,7 @@ def test_the_status_of_the_cluster_shows_an_unfinished_change() -> None:
     assert [len(lines) for lines in shown] == [0, 1, 0]
 
 
-def test_each_step_may_be_repeated() -> None:
+def test_each_rotation_step_can_be_repeated() -> None:
     cluster = MembershipCluster()
     for step in ("finish", "begin", "begin", "finish", "finish"):
         result = take(cluster, step)  # type: ignore[arg-type]
@@ -63,7 +63,7 @@ def test_each_step_may_be_repeated() -> None:
     assert cluster.ring_now().version == 3
 
 
-def test_a_member_that_is_down_is_waited_for() -> None:
+def test_a_secret_rotation_waits_for_a_member_that_is_down() -> None:
     cluster = MembershipCluster()
     cluster.kill(3)
     take(cluster, "begin")
@@ -76,7 +76,7 @@ def test_a_member_that_is_down_is_waited_for() -> None:
     assert not document(take(cluster, "finish"))["rotating"]
 
 
-def test_an_operator_may_leave_a_member_behind() -> None:
+def test_an_operator_can_finish_a_rotation_without_a_member_that_is_down() -> None:
     cluster = MembershipCluster()
     cluster.kill(3)
     take(cluster, "begin")
@@ -84,7 +84,7 @@ def test_an_operator_may_leave_a_member_behind() -> None:
     assert not document(take(cluster, "finish now"))["rotating"]
 
 
-def test_without_a_majority_nothing_changes() -> None:
+def test_a_secret_rotation_changes_nothing_without_a_majority() -> None:
     cluster = MembershipCluster()
     cluster.kill(2)
     cluster.kill(3)

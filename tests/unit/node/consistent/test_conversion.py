@@ -52,7 +52,7 @@ def test_writes_made_while_the_bucket_was_always_writable_again_are_not_lost(bet
     assert value(cluster, third) == ([] if delete else [b"2"])
 
 
-def test_a_bucket_that_wrote_to_fewer_than_a_majority_is_filled_before_a_majority_decides() -> None:
+def test_a_bucket_with_w_below_a_majority_is_filled_before_it_becomes_conflicts_none() -> None:
     cluster = SmallCluster(3, anti_entropy=True)
     first, second, third = cluster.preference_list(b"k")[0]
     configure(cluster, first, r="3", w="1")
@@ -129,7 +129,7 @@ def test_a_second_round_that_comes_too_late_writes_nothing() -> None:
     assert result.kind == "unknown"
 
 
-def test_no_condition_is_ignored_when_the_bucket_gets_conflicts_while_requests_wait() -> None:
+def test_waiting_conditional_writes_are_not_ignored_when_the_bucket_becomes_always_writable() -> None:
     cluster = LossyCluster(3)
     first, second, third = cluster.preference_list(b"k")[0]
     cluster.deaf = {first, second, third}
@@ -147,7 +147,7 @@ def test_no_condition_is_ignored_when_the_bucket_gets_conflicts_while_requests_w
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("number", [1, 2, 3, 4])
-def test_a_write_that_meets_the_switch_names_it_as_the_cause(number: int) -> None:
+def test_a_write_that_fails_during_a_conversion_names_the_conversion_as_the_cause(number: int) -> None:
     cluster = SmallCluster(4, anti_entropy=True)
     configure(cluster, 1, conflicts="none")
     put(cluster, 1, b"1")

@@ -61,7 +61,7 @@ class Scene:
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("how", ["kill", "pause", "cut"])
 @pytest.mark.parametrize("after_ms", range(9))
-def test_each_increment_counts_once_and_has_its_own_reply(size: int, how: str, after_ms: int) -> None:
+def test_each_forwarded_increment_counts_once_and_gets_its_own_reply(size: int, how: str, after_ms: int) -> None:
     scene = Scene(size)
     for _ in range(150):
         scene.send(INCREMENT)
@@ -81,7 +81,7 @@ def test_each_increment_counts_once_and_has_its_own_reply(size: int, how: str, a
         (PutRequest(b"b", b"k", changes=(Change(EXCHANGE, b"", b"new"),)), (None,)),
     ],
 )
-def test_a_repeat_does_not_see_its_own_first_attempt(request_: PutRequest, outcomes: Any, after_ms: int) -> None:
+def test_a_retried_write_does_not_see_its_own_first_attempt(request_: PutRequest, outcomes: Any, after_ms: int) -> None:
     scene = Scene()
     scene.send(request_)
     scene.fail("kill", after_ms)
@@ -90,7 +90,7 @@ def test_a_repeat_does_not_see_its_own_first_attempt(request_: PutRequest, outco
 
 @pytest.mark.parametrize("strings_only", [False, True])
 @pytest.mark.parametrize("after_ms", range(7))
-def test_a_change_of_the_lifetime_reports_the_previous_one(after_ms: int, strings_only: bool) -> None:
+def test_a_forwarded_ttl_change_reports_the_previous_ttl(after_ms: int, strings_only: bool) -> None:
     scene = Scene()
     scene.cluster.put(scene.proposer, b"k", b"value", ttl_ms=60_000)
     request = ExpiryRequest(b"b", b"k", 0, strings_only=strings_only)
@@ -114,7 +114,7 @@ def test_a_first_attempt_that_arrives_late_is_not_applied(later_writes: int) -> 
 
 
 @pytest.mark.parametrize(("attempt", "rings_ago"), [(1, 0), (0, 1)], ids=["a repeat", "a late first attempt"])
-def test_a_node_that_has_left_gets_no_write_applied_twice(attempt: int, rings_ago: int) -> None:
+def test_a_write_forwarded_by_a_node_that_has_left_is_not_applied_twice(attempt: int, rings_ago: int) -> None:
     """It may still serve clients, but registers keep no receipts for it."""
     scene = Scene()
     version = scene.cluster.nodes[scene.proposer].view.version
@@ -135,7 +135,7 @@ def test_a_node_that_has_left_gets_no_write_applied_twice(attempt: int, rings_ag
         (b"b", [{"conflicts": "lww"}, {"conflicts": "none"}], True, False),
     ],
 )
-def test_a_repeat_has_its_reply_unless_its_bucket_has_changed_its_kind(bucket, settings, restarts, is_known) -> None:
+def test_a_retry_gets_its_original_reply_unless_its_bucket_was_converted(bucket, settings, restarts, is_known) -> None:
     scene = Scene()
     cluster = scene.cluster
 
@@ -162,7 +162,7 @@ def test_a_repeat_has_its_reply_unless_its_bucket_has_changed_its_kind(bucket, s
     assert scene.value() == [b"1"]
 
 
-def test_a_refused_repeat_stops_the_first_attempt() -> None:
+def test_a_refused_retry_also_cancels_the_first_attempt() -> None:
     scene = Scene()
     scene.cluster.put(scene.proposer, b"k", b"taken")
     scene.send(PutRequest(b"b", b"k", b"mine", condition=IF_ABSENT))
@@ -196,7 +196,7 @@ def test_a_paused_leader_is_replaced_for_a_node_that_is_no_replica() -> None:
     assert [reply.outcomes for reply in scene.replies] == [(1,), (2,)]
 
 
-def test_a_reply_that_is_too_large_to_store_is_unknown() -> None:
+def test_a_retry_has_an_unknown_outcome_if_the_reply_was_too_large_to_store() -> None:
     scene = Scene()
     scene.cluster.put(scene.proposer, b"k", bytes(REPLIES_BYTES_MAX))
     scene.cluster.world.run(2_000)  # The origin has been idle, and so gets no early reply.
@@ -226,7 +226,9 @@ def test_a_proposer_that_is_outbid_does_not_wait_for_a_paused_replica(apart_ms: 
 
 
 @pytest.mark.parametrize(("operation", "is_done"), [(0, True), (7, False)])
-def test_a_higher_time_limit_outlasts_a_stall_unless_the_write_has_an_id(operation: int, is_done: bool) -> None:
+def test_a_write_with_a_longer_timeout_outlasts_a_stall_unless_it_has_an_operation_id(
+    operation: int, is_done: bool
+) -> None:
     scene = Scene(options=NodeOptions(request_timeout_ms=30_000))
     scene.cluster.put(scene.proposer, b"k", b"first")
     scene.cluster.delay_ms[scene.proposer] = 1_500

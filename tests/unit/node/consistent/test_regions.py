@@ -76,7 +76,7 @@ def add_region(cluster: MembershipCluster, region: str, count: int = 3) -> Membe
 
 
 @pytest.mark.extended
-def test_copies_follow_decided_writes_and_answer_no_reads() -> None:
+def test_other_regions_copy_decided_writes_but_do_not_answer_reads() -> None:
     cluster = started()
     assert same_everywhere(cluster)
     cut_off(cluster, EU)
@@ -87,7 +87,7 @@ def test_copies_follow_decided_writes_and_answer_no_reads() -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("away", [US, US[:1]])
-def test_hints_bring_copies_the_last_of_several_writes(away: Sequence[int]) -> None:
+def test_hints_deliver_the_last_of_several_writes_to_other_regions(away: Sequence[int]) -> None:
     cluster = started()
     cut_off(cluster, away)
     for node, value in ((1, b"second"), (4, b"third"), (7, b"last")):
@@ -98,7 +98,7 @@ def test_hints_bring_copies_the_last_of_several_writes(away: Sequence[int]) -> N
 
 
 @pytest.mark.extended
-def test_listings_do_not_use_copies() -> None:
+def test_listings_do_not_use_the_copies_in_other_regions() -> None:
     cluster = started()
     node = cluster.nodes[US[0]]
     assert sorted(cluster.call(lambda reply: node.keys(KeysRequest(b"b"), reply)).keys) == KEYS
@@ -109,7 +109,7 @@ def test_listings_do_not_use_copies() -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("node", [EU[0], US[0]])
-def test_restored_records_reach_the_copies(node: int) -> None:
+def test_restored_records_reach_the_copies_in_other_regions(node: int) -> None:
     source = started(3, ["eu"])
     records = [(b"b", key, source.bodies(key)[0] or b"") for key in KEYS]
     cluster = MembershipCluster(9, regions=["eu", "us", "ap"])
@@ -159,7 +159,7 @@ def test_a_bucket_that_names_regions_is_stored_nowhere_else(named: str) -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("forced", [True, False])
-def test_a_lost_region_leaves_the_latest_copy_of_any_other(forced: bool) -> None:
+def test_losing_the_deciding_region_keeps_the_latest_copy_from_any_other_region(forced: bool) -> None:
     cluster = started()
     cut_off(cluster, US)
     write(cluster, 1, b"only ap has a copy")
@@ -226,7 +226,7 @@ def test_a_deciding_region_that_lost_all_disks_is_filled_from_the_copies() -> No
 
 
 @pytest.mark.extended
-def test_a_wiped_copy_does_not_wait_for_the_deciding_region() -> None:
+def test_a_wiped_node_in_another_region_does_not_wait_for_the_deciding_region() -> None:
     cluster = started(anti_entropy=True)
     lose(cluster, EU)
     cluster.wipe(US[0])

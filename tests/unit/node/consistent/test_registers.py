@@ -29,7 +29,7 @@ def a_cluster(size: int = 3, **more: Any) -> SmallCluster:
     return SmallCluster(size, defaults=SERIALISED, **more)
 
 
-def test_each_put_replaces_the_last_whoever_coordinates() -> None:
+def test_each_put_replaces_the_previous_one_whichever_node_coordinates() -> None:
     cluster = a_cluster()
     for number, node in enumerate([1, 2, 3, 1, 2, 3]):
         assert isinstance(put(cluster, node, b"%d" % number), PutResult)
@@ -37,7 +37,7 @@ def test_each_put_replaces_the_last_whoever_coordinates() -> None:
             assert value(cluster, reader) == [b"%d" % number]
 
 
-def test_a_put_takes_one_round_trip_and_a_get_too() -> None:
+def test_a_put_and_a_get_each_take_one_round_trip() -> None:
     cluster = a_cluster()
     first = cluster.preference_list(b"k")[0][0]
     put(cluster, first, b"1")
@@ -51,7 +51,7 @@ def test_a_put_takes_one_round_trip_and_a_get_too() -> None:
     assert [type(message).__name__ for _, _, message in cluster.sent] == ["Read", "ReadReply"]
 
 
-def test_a_read_asks_a_majority_whatever_r_it_names() -> None:
+def test_a_read_asks_a_majority_whatever_r_it_requests() -> None:
     cluster = a_cluster()
     first, _, third = cluster.preference_list(b"k")[0]
     put(cluster, first, b"1")
@@ -74,7 +74,7 @@ def test_conditional_writes_apply_only_if_the_condition_holds() -> None:
     assert value(cluster, 3) == [b"4"]
 
 
-def test_a_repeated_write_is_done_once_whatever_was_written_since() -> None:
+def test_a_retried_write_is_applied_once_whatever_was_written_since() -> None:
     cluster = a_cluster()
     seen = put(cluster, 1, b"5").context
     first = {"context": seen, "condition": IF_UNCHANGED, "operation": 7}
@@ -90,7 +90,7 @@ def test_a_repeated_write_is_done_once_whatever_was_written_since() -> None:
     assert value(cluster, 1) == []
 
 
-def test_an_attempt_that_arrives_after_the_refusal_of_another_is_not_done() -> None:
+def test_an_attempt_that_arrives_after_another_was_refused_is_not_applied() -> None:
     cluster = a_cluster()
     late = {"condition": IF_PRESENT, "operation": 7}
     assert not put(cluster, 1, b"1", **late, repeated=True).done
@@ -104,7 +104,7 @@ def test_an_attempt_that_arrives_after_the_refusal_of_another_is_not_done() -> N
     assert put(cluster, 1, b"4", condition=IF_ABSENT, operation=9).done
 
 
-def test_a_repeated_delete_of_an_absent_key_deletes_nothing_later() -> None:
+def test_a_retried_delete_of_an_absent_key_does_not_delete_a_later_value() -> None:
     cluster = a_cluster()
     assert put(cluster, 1, delete=True, operation=7, repeated=True).done
     put(cluster, 2, b"2")
@@ -112,7 +112,7 @@ def test_a_repeated_delete_of_an_absent_key_deletes_nothing_later() -> None:
     assert value(cluster, 1) == [b"2"]
 
 
-def test_a_repeated_write_has_not_seen_what_was_added_since() -> None:
+def test_a_retried_write_keeps_elements_that_were_added_since() -> None:
     cluster = a_cluster()
     put(cluster, 1, b"5", operation=7)
     put(cluster, 2, changes=(Change(ADD, COUNTER, 1),))
@@ -121,7 +121,7 @@ def test_a_repeated_write_has_not_seen_what_was_added_since() -> None:
     assert value(cluster, 1) == [b"6"]
 
 
-def test_a_repeated_write_is_unknown_if_too_much_was_written_since() -> None:
+def test_a_retried_write_has_an_unknown_outcome_if_too_much_was_written_since() -> None:
     cluster = a_cluster()
     seen = put(cluster, 1, b"5").context
     for number in range(REGISTER_OPERATIONS_MAX):
@@ -134,7 +134,7 @@ def test_a_repeated_write_is_unknown_if_too_much_was_written_since() -> None:
     assert put(cluster, 1, b"8", context=latest, condition=IF_UNCHANGED, operation=3000, repeated=True).done
 
 
-def test_changes_of_elements_are_exact() -> None:
+def test_element_writes_report_exact_counts() -> None:
     cluster = a_cluster()
     increment = Change(ADD, COUNTER, 1)
     assert [put(cluster, node, changes=(increment,)).outcomes for node in (1, 2, 3)] == [(1,), (2,), (3,)]
@@ -143,7 +143,7 @@ def test_changes_of_elements_are_exact() -> None:
     assert isinstance(wrong, Failure) and wrong.kind == "wrong type"
 
 
-def test_siblings_from_before_the_property_are_shown_as_the_latest_value() -> None:
+def test_siblings_from_before_a_conversion_are_read_as_the_latest_value() -> None:
     cluster = SmallCluster(3)
     for text in (b"1", b"2"):
         put(cluster, 1, text, context=Context({}, 0))
@@ -159,7 +159,7 @@ def test_siblings_from_before_the_property_are_shown_as_the_latest_value() -> No
     assert put(cluster, 3, b"3", context=seen.context, condition=IF_UNCHANGED).done
 
 
-def test_a_replica_that_is_lost_before_the_proposal_leaves_does_not_count() -> None:
+def test_a_replica_lost_before_the_proposal_is_sent_does_not_count() -> None:
     cluster = a_cluster()
     first, other = cluster.preference_list(b"k")[0][:2]
     put(cluster, first, b"1")
@@ -186,7 +186,7 @@ def test_without_a_majority_both_writes_and_reads_fail() -> None:
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_another_replica_takes_over(nodes: int) -> None:
+def test_another_replica_takes_over_when_the_leader_fails(nodes: int) -> None:
     cluster = a_cluster(nodes)
     first, second, third = cluster.preference_list(b"k")[0]
     put(cluster, first, b"1")
@@ -248,7 +248,7 @@ def test_a_replica_that_has_forgotten_its_votes_votes_again_after_recovery(loss:
     assert value(cluster, first) == [b"new"] and put(cluster, first, b"newer").done
 
 
-def test_a_term_ends_with_the_version_of_its_ring() -> None:
+def test_a_leaders_term_ends_when_the_ring_version_changes() -> None:
     cluster = a_cluster()
     first = cluster.preference_list(b"k")[0][0]
     put(cluster, first, b"1")
@@ -260,7 +260,7 @@ def test_a_term_ends_with_the_version_of_its_ring() -> None:
     assert any(isinstance(message, Prepare) for _, _, message in cluster.sent)
 
 
-def test_a_majority_of_each_side_of_a_plan_is_needed() -> None:
+def test_a_write_during_a_plan_needs_a_majority_of_both_old_and_new_replicas() -> None:
     before, after = (1, 2, 3), (3, 4, 5)
     assert registers.is_majority((before, after), (2, 3, 4))
     assert not registers.is_majority((before, after), before)
@@ -268,7 +268,7 @@ def test_a_majority_of_each_side_of_a_plan_is_needed() -> None:
 
 
 @pytest.mark.parametrize("age_ms", [0, 50, 200])
-def test_a_new_cluster_has_registers_from_the_beginning(age_ms: int) -> None:
+def test_a_new_cluster_supports_conflicts_none_buckets_immediately(age_ms: int) -> None:
     cluster = SmallCluster(3, anti_entropy=True)
     cluster.world.run(age_ms)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": "none"}, reply))

@@ -62,13 +62,13 @@ def idle_reads(keys):
 
 
 @pytest.mark.extended
-def test_ten_idle_minutes_read_the_same_in_a_store_ten_times_as_large():
+def test_an_idle_node_reads_no_more_in_a_store_ten_times_as_large():
     small = idle_reads(20)
     assert small == idle_reads(200)
     assert small[Space.DATA] == 0 < small[Space.META]
 
 
-def test_only_one_plain_value_without_a_ttl_is_permanent():
+def test_a_record_counts_as_permanent_only_with_one_plain_value_and_no_ttl():
     sizes, types, ended = (0, 300, 70_000), ("", "t" * 40), ((), (1 << 63,) * 20)
     for size, content_type, kind, expiry_ms, ids in product(sizes, types, (0, TOMBSTONE, 257), (0, 1, 1 << 41), ended):
         value, clock = (
@@ -82,11 +82,11 @@ def test_only_one_plain_value_without_a_ttl_is_permanent():
         assert not is_permanent(encode_record(Record(clock, [value, value])))
 
 
-def test_a_put_without_a_ttl_writes_no_row():
+def test_a_put_without_a_ttl_writes_no_expiry_timer():
     assert not due_rows(filled(3))
 
 
-def test_a_timer_survives_a_restart_and_goes_with_its_key():
+def test_an_expiry_timer_survives_a_restart_and_is_removed_with_its_key():
     cluster = filled(0)
     cluster.put(1, b"k", b"v", ttl_ms=50 * HOUR_MS)
     sweep(cluster)

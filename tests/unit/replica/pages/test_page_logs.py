@@ -66,7 +66,7 @@ def test_a_change_of_a_busy_sorted_set_sends_and_stores_one_small_entry(conflict
     assert not entries_of(cluster, 2) and len(pages_of(cluster, 2)) - before < 300
 
 
-def test_a_collection_that_is_seldom_written_has_no_log():
+def test_a_rarely_written_collection_has_no_page_log():
     cluster, replicas = busy_hash("siblings")
     cluster.world.run(DRAINED_MS)
     for number in range(10):
@@ -169,7 +169,7 @@ def test_a_replaced_tree_stays_while_a_reader_uses_it(keeps_reading: bool):
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("wait_ms", [0, PAGES_KEPT_MS, 2 * DRAINED_MS])
-def test_a_snapshot_has_the_logged_pages_of_its_moment(wait_ms: int):
+def test_a_snapshot_includes_the_pages_that_were_logged_when_it_was_taken(wait_ms: int):
     cluster, replicas = busy_hash("none", 4)
     readers = [client(cluster, node) for node in (replicas[0], cluster.preference_list(b"k")[1][0])]
     numbers = []
@@ -208,7 +208,7 @@ def test_a_slow_replica_catches_up_with_the_entries_that_came_during_its_fetch()
 
 
 @pytest.mark.extended
-def test_nodes_whose_logs_are_full_store_pages_at_once():
+def test_nodes_with_full_page_logs_store_pages_directly():
     cluster, replicas = busy_hash("siblings")
     for full in reversed(replicas):
         cluster.nodes[full].storage.pages.logs.size_bytes += 1 << 40
@@ -239,6 +239,6 @@ def test_the_pages_of_a_damaged_entry_come_back_from_another_replica(damage: byt
 
 
 @pytest.mark.parametrize("entry", [b"\x00", b"\xff", b"\x01" + bytes(ID_BYTES), b"\x01" + bytes(ID_BYTES) + b"\x90"])
-def test_a_malformed_entry_has_no_pages(entry: bytes):
+def test_a_malformed_log_entry_yields_no_pages(entry: bytes):
     assert all(len(page) == ID_BYTES for page in ids_in(entry))
     assert pages_in(entry, lambda page: b"base") == {}

@@ -35,13 +35,13 @@ def test_a_restored_store_finds_which_collections_it_missed_and_where() -> None:
     assert not one.missed and one.may_confirm((0,), at(30))
 
 
-def test_an_unfinished_proof_does_not_count_as_a_missed_collection() -> None:
+def test_an_unfinished_confirmation_does_not_count_as_a_missed_collection() -> None:
     one, other = CollectionStamps({}), CollectionStamps({})
     one.confirm((0,), at(10))
     assert other.meet(one.stamps, 2) == [] and not other.missed
 
 
-def test_a_late_question_is_refused() -> None:
+def test_a_late_confirmation_request_is_refused() -> None:
     """Restored to a state between the two, the store would wrongly count as having taken part in the first
     collection."""
     store = CollectionStamps({})
@@ -49,7 +49,7 @@ def test_a_late_question_is_refused() -> None:
     assert not store.may_confirm((0,), at(10)) and not store.may_confirm((1, 0), at(20))
 
 
-def test_the_next_stamp_is_above_all_known_stamps_whatever_the_clock_shows() -> None:
+def test_the_next_collection_timestamp_exceeds_all_known_ones_whatever_the_clock_shows() -> None:
     store = CollectionStamps({1: (at(5), at(1_000))})
 
     def next_ms(*partitions: int) -> int:
@@ -62,7 +62,7 @@ def test_the_next_stamp_is_above_all_known_stamps_whatever_the_clock_shows() -> 
     assert store.latest_ms((0, 1)) == 7_000 and store.latest_ms((9,)) == 0
 
 
-def test_a_member_that_joined_later_has_missed_nothing() -> None:
+def test_a_member_that_joined_later_has_missed_no_collection() -> None:
     founder, other = CollectionStamps({}), CollectionStamps({})
     collect(make_stamp(1, 10), founder)
     assert other.meet(founder.stamps, 2) == [] and not other.missed
@@ -78,7 +78,7 @@ def test_a_restored_founder_ignores_its_own_later_collections() -> None:
     assert founder.compare_alone(other) == []
 
 
-def test_a_store_that_holds_nothing_has_missed_everything() -> None:
+def test_an_empty_store_counts_as_having_missed_every_collection() -> None:
     """Such a store cannot tell others which copies are outdated."""
     newcomer = CollectionStamps({})
     newcomer.meet({0: (make_stamp(1, 10),) * 2}, 0)
@@ -87,7 +87,7 @@ def test_a_store_that_holds_nothing_has_missed_everything() -> None:
     assert newcomer.missed == {0: make_stamp(1, 10)}, "until it is filled"
 
 
-def test_a_collection_by_an_outdated_ring_covers_up_none_by_a_newer_one() -> None:
+def test_a_collection_under_an_old_ring_does_not_hide_one_under_a_newer_ring() -> None:
     founder, other = CollectionStamps({}), CollectionStamps({})
     collect(at(10), founder, other)
     founder = CollectionStamps({})  # Set back to when it was alone.

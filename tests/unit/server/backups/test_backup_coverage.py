@@ -26,7 +26,7 @@ def uncovered(
     return uncovered_partitions(metadata(nodes, table), copies, receiving)
 
 
-def test_a_backup_without_the_fallbacks_may_lack_what_they_acknowledged() -> None:
+def test_a_backup_without_the_fallbacks_is_reported_as_possibly_incomplete() -> None:
     """Nodes 1 and 2 are cut off from the others, and acknowledge writes together. Then both are down."""
     cluster = SmallCluster(6)
     for one in (1, 2):
@@ -46,14 +46,14 @@ def test_a_backup_without_the_fallbacks_may_lack_what_they_acknowledged() -> Non
     ("n", "w", "may_be_missing"),
     [(1, 1, 0), (2, 1, 0), (2, 2, 0), (3, 2, 1), (3, 3, 1), (5, 3, 1), (5, 4, 2), (5, 5, 2)],
 )
-def test_fallbacks_may_be_any_nodes(n: int, w: int, may_be_missing: int) -> None:
+def test_backup_coverage_assumes_that_any_node_may_be_a_fallback(n: int, w: int, may_be_missing: int) -> None:
     table = BucketTable(buckets={b"b": BucketSettings(n=n, r=1, w=w)}, defaults=BucketSettings(n=5, r=1, w=5))
     missing = range(1, may_be_missing + 2)
     assert uncovered(table, *missing[:-1], nodes=8) == 0
     assert uncovered(table, *missing, nodes=8) == PARTITIONS
 
 
-def test_without_fallbacks_only_the_replicas_count() -> None:
+def test_backup_coverage_counts_only_replicas_if_there_are_no_fallbacks() -> None:
     assert [uncovered(STRICT, missing) for missing in range(1, 6)] == [0] * 5
     assert 0 < uncovered(STRICT, 1, 2) < PARTITIONS, "w=2, and some keys are on both"
     assert uncovered(STRICT, 1, 2, 3, 4) == PARTITIONS
@@ -78,7 +78,7 @@ def test_a_node_that_lacks_writes_counts_as_missing() -> None:
     assert uncovered(STRICT, 2, receiving=(1,)) == 0
 
 
-def test_a_part_notes_that_its_node_was_receiving_hints() -> None:
+def test_a_backup_part_records_that_its_node_was_receiving_hints() -> None:
     cluster = SmallCluster(4)
     cluster.kill(1)
     for number in range(50):
@@ -92,7 +92,7 @@ def test_a_part_notes_that_its_node_was_receiving_hints() -> None:
     assert not _Written("", IDS[0], cluster.nodes[1], regional=False).receives_hints
 
 
-def test_the_nodes_of_one_region_have_all_that_it_acknowledged() -> None:
+def test_a_regional_backup_covers_all_writes_that_the_region_acknowledged() -> None:
     eu, us = (1, 3, 5), (2, 4, 6)
     cluster = SmallCluster(6, regions=["eu", "us"])
     known = cluster.nodes[1].view.metadata
@@ -110,7 +110,7 @@ def test_the_nodes_of_one_region_have_all_that_it_acknowledged() -> None:
 
 
 @pytest.mark.parametrize("bucket", [b"b", b""])
-def test_parts_from_before_and_after_a_bucket_left_conflicts_none_do_not_fit(bucket: bytes) -> None:
+def test_backup_parts_from_before_and_after_a_conversion_cannot_be_combined(bucket: bytes) -> None:
     cluster = SmallCluster(3)
     rings = []
     for changes in ({"conflicts": "lww"}, {"conflicts": "none"}, {"ttl": "9"}, {"conflicts": "siblings"}):
@@ -120,7 +120,7 @@ def test_parts_from_before_and_after_a_bucket_left_conflicts_none_do_not_fit(buc
     assert straddles_conversion(rings[2:])
 
 
-def test_a_deciding_region_with_one_node_is_needed() -> None:
+def test_a_backup_needs_the_single_node_of_a_deciding_region() -> None:
     """It decides writes alone, whatever the bucket's w. The other regions only have copies."""
     defaults = BucketProperties(conflicts="none", strict=True)
     known = SmallCluster(3, regions=["eu", "us", "us"], defaults=defaults).nodes[1].view.metadata

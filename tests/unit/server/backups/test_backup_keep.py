@@ -54,7 +54,7 @@ def test_failed_backups_do_not_displace_good_ones(nodes, named):
 
 
 @pytest.mark.extended
-def test_a_later_partial_backup_does_not_displace_the_one_that_prunes(nodes):
+def test_a_later_partial_backup_does_not_cause_the_current_backup_to_be_pruned(nodes):
     back_up(nodes, IDS[0])
     back_up(nodes, IDS[1])
     back_up(nodes[:1], IDS[2])
@@ -65,13 +65,13 @@ def panic(*_):
     raise BaseException("a panic")
 
 
-def test_a_panic_fails_the_backup_part():
+def test_a_panic_in_a_native_library_fails_the_backup_part():
     written = SimpleNamespace(backup_id=IDS[0], began_s=0, ended=False)
     BackupService._write(SimpleNamespace(_copy=None), written, SimpleNamespace(write=panic))
     assert written.ended and "a panic" in written.problem
 
 
-def test_a_panic_in_a_thread_is_answered():
+def test_a_panic_in_a_backup_thread_is_returned_as_an_error():
     replies = queue.Queue()
     service = SimpleNamespace(_scheduler=SimpleNamespace(deliver=lambda callback: callback()))
     BackupService._in_thread(service, panic, "cannot prune", replies.put)

@@ -37,7 +37,7 @@ def keys_in(backup_id: str, node: Node) -> list[bytes]:
         snapshot.close()
 
 
-def test_a_part_has_all_earlier_writes_and_shares_unchanged_files(node: Node) -> None:
+def test_a_backup_part_has_all_earlier_writes_and_shares_unchanged_files(node: Node) -> None:
     node.write(*(b"a%d" % number for number in range(1000)))
     first = node.back_up(IDS[0])
     assert first.copied_bytes == first.done_bytes == first.total_bytes > 0
@@ -82,7 +82,7 @@ def test_an_interrupted_backup_is_removed_by_the_next_one(node: Node) -> None:
     assert list(Folder(node.folder).read(IDS[2]).parts) == ["n1"], "and stays"
 
 
-def test_a_folder_holds_the_backups_of_one_cluster_in_order(node: Node) -> None:
+def test_a_backup_folder_holds_one_clusters_backups_in_order(node: Node) -> None:
     node.back_up(IDS[1])
     with pytest.raises(BackupFailed, match="clocks"):
         node.back_up(IDS[0])
@@ -93,7 +93,9 @@ def test_a_folder_holds_the_backups_of_one_cluster_in_order(node: Node) -> None:
 
 
 @pytest.mark.extended
-def test_only_one_of_two_clusters_gets_a_new_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_one_of_two_clusters_can_claim_a_new_backup_folder(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Both make their first backup in it in the same second: neither sees a part of the other when it begins."""
     node, other = Node(tmp_path, 1), Node(tmp_path, 2)
     other.cluster_id = "d" * 32
@@ -123,7 +125,7 @@ def test_a_backup_leaves_room_on_the_disk(node: Node, monkeypatch: pytest.Monkey
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("damage", ["flipped", "cut", "gone"])
-def test_all_damage_is_found(node: Node, damage: str) -> None:
+def test_verifying_a_backup_finds_all_damage(node: Node, damage: str) -> None:
     node.write(*(b"a%d" % number for number in range(100)))
     node.back_up(IDS[0])
     backup = chosen_backup(node.folder, None)

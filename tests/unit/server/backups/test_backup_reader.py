@@ -65,7 +65,7 @@ def read(nodes: list[Node], bucket: bytes = b"") -> tuple[dict[bytes, bytes], in
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("bucket", [b"", b"b"])
-def test_a_hint_may_be_the_only_copy(nodes: list[Node], bucket: bytes) -> None:
+def test_a_restore_reads_a_hint_that_is_the_only_copy_of_a_write(nodes: list[Node], bucket: bytes) -> None:
     one, other = nodes
     store(one, A, body(1))
     store(other, C, body(1))
@@ -80,7 +80,7 @@ def test_a_hint_may_be_the_only_copy(nodes: list[Node], bucket: bytes) -> None:
 
 
 @pytest.mark.extended
-def test_logged_pages_are_built(nodes: list[Node]) -> None:
+def test_a_restore_rebuilds_pages_from_the_page_log(nodes: list[Node]) -> None:
     cluster, (first, *_) = busy_hash("siblings")
     assert entries_of(cluster, first)
     key, disk = cluster.nodes[first].pages(b"b", b"k").key, cluster.engines[first].data
@@ -145,7 +145,7 @@ def test_verify_fails_for_a_record_that_no_restore_can_load(nodes, monkeypatch, 
 
 
 @pytest.mark.extended
-def test_a_damaged_copy_is_left_out(nodes: list[Node]) -> None:
+def test_a_restore_skips_a_damaged_copy_of_a_record(nodes: list[Node]) -> None:
     for node in nodes:
         store(node, A, body(1))
     damaged = pack(digest_of(A, body(1)), 0, body(1))[:-1] + b"x"
@@ -164,7 +164,7 @@ def test_a_damaged_copy_is_left_out(nodes: list[Node]) -> None:
         (3, Traces({}, all_before=5), {b"b"}),
     ],
 )
-def test_records_from_level_2_count_as_traced(
+def test_records_from_level_2_are_treated_as_having_transaction_markers(
     nodes: list[Node], level: int, noted: Traces, expected: set[bytes]
 ) -> None:
     """A raise of the level leaves its notes on the nodes, and nothing in the records."""

@@ -111,7 +111,7 @@ def test_a_lost_file_is_reported_and_uploaded_again(store, nodes, tmp_path):
     assert not faults(store, SECOND, tmp_path)
 
 
-def test_no_file_is_removed_while_a_list_is_unreadable(store, nodes):
+def test_no_file_is_pruned_while_a_file_list_is_unreadable(store, nodes):
     nodes[0].back_up(SECOND, full=True)
     store.upload(f"parts/{FIRST}/n1.json", [b"{"], 1)
     with pytest.raises(StartupError, match="damaged"):
@@ -119,7 +119,7 @@ def test_no_file_is_removed_while_a_list_is_unreadable(store, nodes):
     assert tables(store, "n1") == [FIRST, SECOND]
 
 
-def test_a_prefix_belongs_to_one_cluster(nodes):
+def test_an_s3_prefix_can_be_used_by_only_one_cluster(nodes):
     nodes[0].cluster_id = "d" * 32
     with pytest.raises(BackupFailed, match="another cluster"):
         nodes[0].back_up(SECOND)
@@ -135,7 +135,7 @@ def test_an_upload_ends_with_the_error_of_its_source(store):
     assert not list(store.sizes(""))
 
 
-def test_no_client_is_made_without_credentials(monkeypatch):
+def test_no_s3_client_is_created_without_credentials(monkeypatch):
     """The library would look for credentials at a metadata address."""
     monkeypatch.delenv("AWS_ACCESS_KEY_ID", raising=False)
     monkeypatch.setattr("obstore.store.S3Store", lambda *_, **__: pytest.fail("a client was made"))
@@ -160,7 +160,7 @@ def test_errors_do_not_quote_credentials(monkeypatch, text):
         ("AWS_ENDPOINT_URL", "http://127.0.0.1:65536"),
     ],
 )
-def test_no_client_is_made_with_a_malformed_variable(monkeypatch, name, value):
+def test_no_s3_client_is_created_with_a_malformed_environment_variable(monkeypatch, name, value):
     monkeypatch.setattr("obstore.store.S3Store", lambda *_, **__: pytest.fail("a client was made"))
     valid = {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "AWS_ENDPOINT_URL": "http://127.0.0.1:24000"}
     for variable in {**valid, "AWS_EC2_METADATA_DISABLED": "true", name: value}.items():
@@ -170,12 +170,12 @@ def test_no_client_is_made_with_a_malformed_variable(monkeypatch, name, value):
     assert "sesame" not in str(refusal.value)
 
 
-def test_a_panic_of_the_library_is_an_ordinary_error(store):
+def test_a_panic_in_the_s3_library_becomes_an_ordinary_error(store):
     with pytest.raises(CallerError, match="AWS_"), store._explained("x"):
         raise type("PanicException", (BaseException,), {})
 
 
-def test_a_list_that_arrives_after_its_files_were_removed_does_not_count(store, nodes):
+def test_a_file_list_that_arrives_after_its_files_were_pruned_is_not_a_valid_part(store, nodes):
     for node in nodes:
         node.back_up(SECOND, full=True)
     name = f"parts/{SECOND}/n2.json"
@@ -224,7 +224,7 @@ def test_an_unreachable_node_or_service_is_not_reported_as_a_good_backup(monkeyp
         assert run(["backup", "s3://bucket", "--node", f"127.0.0.1:{port}"]) == 1
 
 
-def test_only_spare_parts_are_left_out_for_lack_of_room(store, tmp_path):
+def test_only_redundant_backup_parts_are_skipped_for_lack_of_space(store, tmp_path):
     for number in (1, 2, 3):
         node = Node(tmp_path, number, 3)
         node.s3 = store

@@ -18,7 +18,7 @@ from quorate.server.backups.s3_credentials import require_credentials
         "QUORATE_S3_INSTANCE_ROLE",
     ],
 )
-def test_a_source_needs_all_its_variables(names):
+def test_a_credential_source_needs_all_its_environment_variables(names):
     complete = dict.fromkeys(names.split(), "true")
     require_credentials(complete)
     for name in complete:
@@ -28,6 +28,6 @@ def test_a_source_needs_all_its_variables(names):
 
 
 @pytest.mark.parametrize("name", ["AWS_EC2_METADATA_DISABLED", "AWS_ROLE_ARN"])
-def test_the_instance_role_overrides_neither_a_ban_nor_an_incomplete_source(name):
+def test_the_instance_role_is_not_used_if_it_is_disabled_or_another_source_is_incomplete(name):
     with pytest.raises(CallerError, match=name):
         require_credentials({"QUORATE_S3_INSTANCE_ROLE": "true", name: "true"})

@@ -50,7 +50,7 @@ def test_copies_of_a_cluster_get_different_secrets_derived_from_the_old_ones() -
     assert {OLD.secret, OLD.membership_key}.isdisjoint({copies[0][0].secret, copies[0][0].membership_key})
 
 
-def test_an_id_follows_from_its_key() -> None:
+def test_a_node_id_is_derived_from_its_key() -> None:
     assert id_of_key("a") == id_of_key("a") != id_of_key("b")
     assert len(id_of_key("a")) == 32
 
@@ -75,6 +75,6 @@ def test_a_member_uses_the_secrets_of_its_ring(
     assert warning.startswith(source) and "`quorate secret show --data '/srv/my node'`" in warning
 
 
-def test_a_ring_without_secrets_starts_no_node() -> None:
+def test_a_node_does_not_start_from_a_ring_without_secrets() -> None:
     with pytest.raises(StartupError, match="no secrets"):
         credentials_of([])

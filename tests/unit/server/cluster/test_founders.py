@@ -44,7 +44,7 @@ def test_the_first_node_creates_the_cluster_when_all_others_have_answered_twice(
     assert [one.name for one in first.agreed()] == ["h1", "h2", "h3"]
 
 
-def test_no_other_node_creates_the_cluster() -> None:
+def test_only_the_first_listed_node_creates_the_cluster() -> None:
     second = Founders(candidacy(2))
     for asked_s in (0, 2):
         answer(second, 1, asked_s, asked_s + 1)
@@ -53,7 +53,7 @@ def test_no_other_node_creates_the_cluster() -> None:
 
 
 @pytest.mark.parametrize("changes", [{"id": "f" * 32}, {"weight": 2}])
-def test_a_changed_or_missing_answer_restarts_the_count(changes: dict[str, Any]) -> None:
+def test_a_changed_or_missing_answer_restarts_the_founding_rounds(changes: dict[str, Any]) -> None:
     first = Founders(candidacy(1))
     for host in (2, 3):
         answer(first, host, 0, 1)
@@ -183,7 +183,7 @@ def machines() -> Machines:
     return made
 
 
-def test_the_others_find_the_cluster_that_was_founded(machines: Machines) -> None:
+def test_the_other_founders_join_the_cluster_that_the_first_one_created(machines: Machines) -> None:
     machines.run("crash 1 1, start 1 1")
     machines.talk(2, 1)
     machines.talk(3, 2)
@@ -198,14 +198,14 @@ def test_a_founder_with_a_lost_disk_returns_to_its_cluster(machines: Machines) -
     assert machines.hosts[1].cluster == 1 and machines.founded == 1
 
 
-def test_a_founder_whose_cluster_no_node_knows_creates_another(machines: Machines) -> None:
+def test_a_founder_creates_a_new_cluster_if_no_node_knows_its_old_one(machines: Machines) -> None:
     machines.run("lose disk 1 1, start 1 1")
     for other in (2, 3, 2, 3):
         machines.talk(1, other)
     assert machines.hosts[1].cluster == 2 and machines.on_disks() == {2}
 
 
-def test_all_nodes_must_be_candidates_at_the_same_time(machines: Machines) -> None:
+def test_a_cluster_is_founded_only_while_all_founders_are_waiting_at_the_same_time(machines: Machines) -> None:
     machines.talk(3, 1)
     machines.run("lose disk 1 1, start 1 1")
     machines.talk(1, 2)
@@ -215,7 +215,7 @@ def test_all_nodes_must_be_candidates_at_the_same_time(machines: Machines) -> No
     assert machines.on_disks() == {1} and machines.founded == 1, "the second host is a member by now"
 
 
-def test_a_late_answer_of_a_vanished_cluster_makes_no_member(machines: Machines) -> None:
+def test_a_late_answer_from_a_vanished_cluster_does_not_make_the_node_a_member(machines: Machines) -> None:
     machines.run("ask 2 1, answer 2 1, lose disk 1 1, start 1 1")
     for other in (2, 3, 2, 3):
         machines.talk(1, other)
@@ -229,7 +229,7 @@ STEPS = [*["ask", "answer", "hear"] * 25, *["start"] * 8, "crash", "lose disk"]
 
 
 @pytest.mark.slow
-def test_there_are_never_two_clusters() -> None:
+def test_founding_never_creates_two_clusters() -> None:
     founded = 0
     for seed in range(200):
         machines, choices = Machines(), random.Random(seed)

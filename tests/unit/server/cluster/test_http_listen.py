@@ -37,14 +37,16 @@ def standing(path: Path, **flags: Any) -> Standing:
         ({"client_listen": "10.0.0.1:7404", "password": "p", "secret": SECRET}, "127.0.0.1:7504"),
     ],
 )
-def test_http_follows_the_client_port_on_loopback(tmp_path: Path, flags: dict[str, Any], listen: str) -> None:
+def test_the_http_port_is_derived_from_the_client_port_on_loopback(
+    tmp_path: Path, flags: dict[str, Any], listen: str
+) -> None:
     first = standing(tmp_path, **flags)
     assert first.listen["http"] == first.own.http_address == listen
     if "password" not in flags:
         assert standing(tmp_path).listen["http"] == listen, "and stays there"
 
 
-def test_http_follows_a_client_port_that_moves_unless_it_was_chosen(tmp_path: Path) -> None:
+def test_the_http_port_follows_a_changed_client_port_unless_it_was_set_explicitly(tmp_path: Path) -> None:
     """Otherwise two nodes of one machine that swap their client ports would need the same HTTP port."""
     for number, chosen in enumerate(("", "127.0.0.1:8080")):
         path = tmp_path / str(number)
@@ -65,7 +67,7 @@ def test_http_is_exposed_only_with_authentication(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["", "a:80", "http://a", "a b", "x" * 300])
-def test_names_of_hosts_are_checked(name: str) -> None:
+def test_http_host_names_are_validated(name: str) -> None:
     assert load_configuration(None, {"http_hosts": ["proxy.example"]}).http_hosts == ["proxy.example"]
     with pytest.raises(StartupError, match="http_hosts"):
         load_configuration(None, {"http_hosts": [name]})

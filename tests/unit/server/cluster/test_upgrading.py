@@ -114,7 +114,7 @@ def values(body):
 
 
 @pytest.mark.extended
-def test_ring_vote_records_and_hints_are_converted(tmp_path):
+def test_an_upgrade_converts_the_ring_votes_records_and_hints(tmp_path):
     path = format_1.directory(tmp_path / "n1", CONTENT)
     upgrade(path)
     found, state = contents(path), ledger_in(path)
@@ -255,7 +255,7 @@ def test_an_upgraded_cluster_remembers_its_origin(tmp_path, detached):
         assert (metadata.level, metadata.first_release_names) == (MIGRATING_LEVEL, True)
 
 
-def test_a_waiting_node_gets_an_id_that_it_can_prove(tmp_path):
+def test_a_node_that_is_waiting_to_join_gets_a_verifiable_id_in_an_upgrade(tmp_path):
     write_document(tmp_path / "candidate.json", {"node_id": "a" * 32, "name": "n4"})
     upgrade(tmp_path)
     candidate = DataDirectory.look(tmp_path)[0].candidate()
@@ -329,7 +329,7 @@ def test_earlier_releases_are_barred_until_the_migration_is_complete(tmp_path, l
 
 @pytest.mark.parametrize("start", ["member", "cluster", "join"])
 @pytest.mark.parametrize("level", [2, 9])
-def test_no_node_starts_beside_a_lower_level(tmp_path, running, start, level):
+def test_a_node_does_not_start_in_a_cluster_of_a_lower_level(tmp_path, running, start, level):
     path = directory_at(tmp_path / "n1", level)
     empty = {"cluster": {"cluster": str(path / "cluster.json")}, "join": {"join": [PEER]}}.get(start)
     running[PEER] = level

@@ -91,7 +91,7 @@ def test_a_directory_that_a_start_has_created_is_not_treated_as_a_volume(tmp_pat
     born(data)
 
 
-def test_a_new_cluster_is_made_once(tmp_path: Path) -> None:
+def test_a_new_cluster_is_created_only_once(tmp_path: Path) -> None:
     """The flag must not stay in a service file, where it would create a new cluster on the day the volume is
     missing."""
     born(tmp_path / "n1", new_cluster=True)
@@ -135,7 +135,7 @@ def test_a_copied_cluster_file_does_not_give_a_node_the_addresses_of_another(
     assert [standing.own for standing in standings] == [member(2)] * 2
 
 
-def test_another_name_another_cluster_another_id_and_another_engine_are_refused(tmp_path: Path) -> None:
+def test_a_directory_with_another_name_cluster_id_or_engine_is_refused(tmp_path: Path) -> None:
     write_cluster_file(tmp_path / "one.json", cluster_of(3))
     write_cluster_file(tmp_path / "other.json", cluster_of(3, "d" * 32))
     stranger = cluster_of(3)
@@ -151,7 +151,7 @@ def test_another_name_another_cluster_another_id_and_another_engine_are_refused(
     assert (data / "identity.json").read_bytes() == before
 
 
-def test_an_unknown_name_lists_the_known_ones(tmp_path: Path) -> None:
+def test_the_error_for_an_unknown_node_name_lists_the_known_names(tmp_path: Path) -> None:
     write_cluster_file(tmp_path / "cluster.json", cluster_of(2))
     assert "it knows: n1, n2" in settle_error(tmp_path / "x", name="n7", cluster=str(tmp_path / "cluster.json"))
     assert "one of: n1, n2" in settle_error(tmp_path / "x", cluster=str(tmp_path / "cluster.json"))
@@ -186,7 +186,7 @@ def test_every_flipped_byte_and_every_truncation_is_refused_and_named(
     assert accepted == [whole[:-1]], "only the final newline may go"
 
 
-def test_settling_an_identity_alone_writes_nothing(tmp_path: Path) -> None:
+def test_determining_a_nodes_identity_writes_nothing(tmp_path: Path) -> None:
     """A start that something else refuses, such as a port in use, must not have named the node already."""
     directory = DataDirectory.open(tmp_path)
     identify(NodeConfiguration(name="one", client_listen="127.0.0.1:1001", new_cluster=True), directory)
@@ -259,7 +259,7 @@ def test_a_waiting_node_does_not_become_a_cluster_of_its_own(tmp_path: Path) -> 
     assert not (tmp_path / "identity.json").exists()
 
 
-def test_only_a_node_that_creates_its_cluster_is_newborn(tmp_path: Path) -> None:
+def test_only_a_node_that_creates_its_cluster_is_marked_as_new(tmp_path: Path) -> None:
     """A new directory alone proves nothing, because a member's disk may have been replaced."""
     write_cluster_file(tmp_path / "cluster.json", cluster_of(1))
     directory = DataDirectory.open(tmp_path / "member")
@@ -274,7 +274,7 @@ def test_only_a_node_that_creates_its_cluster_is_newborn(tmp_path: Path) -> None
     assert [standing.newborn for standing in (given, resumed, alone, again)] == [False, False, True, False]
 
 
-def test_all_founders_make_the_same_ring_of_their_file(tmp_path: Path) -> None:
+def test_all_founders_derive_the_same_ring_from_the_cluster_file(tmp_path: Path) -> None:
     """Rings are told apart by their digests: members that start with different ones would never agree."""
     cluster = cluster_of(3)
     write_cluster_file(tmp_path / "cluster.json", cluster)
@@ -312,7 +312,7 @@ def test_a_node_keeps_its_last_configured_addresses(tmp_path: Path) -> None:
     directory.close()
 
 
-def test_a_member_whose_disk_was_lost_may_have_asked_to_join_first(tmp_path: Path) -> None:
+def test_a_member_with_a_lost_disk_is_restored_even_if_it_first_asked_to_join(tmp_path: Path) -> None:
     """It is refused, and told to start with --cluster alone. That works in the same directory."""
     write_cluster_file(tmp_path / "cluster.json", cluster_of(2))
     directory = DataDirectory.open(tmp_path / "n2")
@@ -339,7 +339,7 @@ def test_a_store_without_an_identity_is_not_adopted(tmp_path: Path) -> None:
 
 
 @pytest.mark.extended
-def test_a_directory_in_use_names_its_holder(tmp_path: Path) -> None:
+def test_the_error_for_a_directory_in_use_names_the_process_that_holds_it(tmp_path: Path) -> None:
     script = (
         "import sys, pathlib; from quorate.server.directory.data_directory import DataDirectory\n"
         "d = DataDirectory.open(pathlib.Path(sys.argv[1])); print('held', flush=True); sys.stdin.read()"
@@ -361,14 +361,14 @@ def test_a_directory_in_use_names_its_holder(tmp_path: Path) -> None:
     DataDirectory.open(tmp_path).close()  # The lock went with the process.
 
 
-def test_a_file_in_the_way_is_refused(tmp_path: Path) -> None:
+def test_a_file_in_place_of_the_data_directory_is_refused(tmp_path: Path) -> None:
     (tmp_path / "n1").write_text("not a directory")
     with pytest.raises(StartupError, match="cannot use data directory"):
         DataDirectory.open(tmp_path / "n1")
 
 
 @pytest.mark.parametrize("call", ["write", "fsync", "open"])
-def test_a_full_disk_at_any_step_leaves_the_old_document(
+def test_a_full_disk_at_any_step_of_a_write_leaves_the_old_file_intact(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     """ENOSPC at every metadata write, old state intact."""
@@ -414,7 +414,7 @@ def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert json_files.read_as(tmp_path / "d", dict, "it", "") == {"text": "long enough for several writes"}
 
 
-def test_a_cluster_file_that_others_could_read_is_closed_again(tmp_path: Path) -> None:
+def test_a_cluster_file_that_others_could_read_gets_private_permissions_again(tmp_path: Path) -> None:
     path = tmp_path / "cluster.json"
     cluster = cluster_of(1)
     write_cluster_file(path, cluster)

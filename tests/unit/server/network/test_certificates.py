@@ -38,7 +38,7 @@ def configuration(authority: Authority, tmp_path: Path) -> NodeConfiguration:
     return NodeConfiguration(tls_certificate=str(path))
 
 
-def test_a_certificate_is_for_the_names_in_it(authority: Authority, tmp_path: Path) -> None:
+def test_a_certificate_is_valid_only_for_the_names_in_it(authority: Authority, tmp_path: Path) -> None:
     path = tmp_path / "n.pem"
     authority.issue(path, "10.0.0.1", "::1", "N1.example.org", "*.quorate.svc")
     found = read_certificate(NodeConfiguration(tls_certificate=str(path)))
@@ -79,7 +79,7 @@ def test_certificate_problems_that_clients_would_refuse_are_reported_at_startup(
     assert "expired on" in ClientTls(configuration).fault("10.0.0.1:7401", LOCAL)
 
 
-def test_a_bad_new_certificate_leaves_the_old_one(
+def test_an_invalid_new_certificate_leaves_the_old_one_in_use(
     configuration: NodeConfiguration, authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = Path(configuration.tls_certificate)

@@ -115,7 +115,7 @@ def ground(tmp_path: Path) -> Ground:
     return Ground(tmp_path)
 
 
-def test_both_kinds_of_clients_are_served_where_both_may_connect(ground: Ground) -> None:
+def test_tls_and_plain_clients_are_both_served_if_tls_is_optional(ground: Ground) -> None:
     async def work() -> None:
         assert await ground.echoes(tls=True)
         reader, writer = await ground.connect()
@@ -142,7 +142,7 @@ def test_stalled_clients_are_dropped_to_admit_others(ground: Ground) -> None:
     ground.run(work())
 
 
-def test_little_is_read_ahead_of_a_client_that_has_to_wait(ground: Ground) -> None:
+def test_little_data_is_buffered_from_a_client_that_waits_to_be_accepted(ground: Ground) -> None:
     async def work() -> None:
         _, writer = await ground.connect(tls=True)
         writer.write(b"p")

@@ -64,7 +64,9 @@ def test_delivered_hints_give_back_their_space(engine: RocksDbEngine, compactor:
 
 
 @pytest.mark.extended
-def test_removed_bookkeeping_does_not_rewrite_the_records(engine: RocksDbEngine, compactor: Compactor) -> None:
+def test_removing_internal_bookkeeping_does_not_trigger_a_rewrite_of_records(
+    engine: RocksDbEngine, compactor: Compactor
+) -> None:
     fill(engine, compactor)
     records = {name for name, size_bytes in engine.tables().items() if size_bytes > MIB}
     for value in (b"row", None):
@@ -90,7 +92,7 @@ def test_values_under_tombstones_give_back_their_space_after_a_sweep(
 
 
 @pytest.mark.extended
-def test_a_request_is_served_and_reported(engine: RocksDbEngine, compactor: Compactor) -> None:
+def test_a_compaction_request_is_run_and_reported(engine: RocksDbEngine, compactor: Compactor) -> None:
     fill(engine, compactor)
     engine.write([(Space.DATA, key, b"tombstone") for key in KEYS])
     assert compactor.progress()["state"] == "idle"
@@ -115,7 +117,7 @@ def test_a_compaction_without_room_is_refused(
     engine.write([(Space.DATA, b"still", b"writable")])
 
 
-def test_space_that_a_compaction_did_not_free_starts_no_other() -> None:
+def test_space_that_a_compaction_did_not_free_does_not_trigger_another() -> None:
     policy, usage = CompactionPolicy(), Usage(table_bytes=500 * MIB, entries=1_000)
     policy.on_sweep(MIB, usage)
     assert policy.is_due(usage)

@@ -35,7 +35,7 @@ class Node:
         self.supervision.on_line(msgspec.json.encode(document))
 
 
-def test_a_request_is_passed_on_and_answered() -> None:
+def test_a_control_request_is_forwarded_to_the_supervisor_and_answered() -> None:
     node = Node()
     node.supervision.nodes(node.replies.append)
     node.supervision.act("n2", "kill", node.replies.append)
@@ -78,7 +78,7 @@ def test_lines_that_are_not_from_a_supervisor_are_ignored(line: bytes) -> None:
     assert (node.cuts, node.replies) == ([], [])
 
 
-def test_a_node_is_told_to_cut_itself_off_and_to_come_back() -> None:
+def test_the_supervisor_can_isolate_a_node_and_reconnect_it() -> None:
     node = Node()
     node.hear({"do": "cut"})
     node.hear({"do": "heal"})
@@ -147,14 +147,14 @@ def ask(state: str, action: str, name: str = "n2") -> tuple[dict[str, Child], An
         ("cut", "heal", "running"),
     ],
 )
-def test_a_possible_action_is_performed(state: str, action: str, after: str) -> None:
+def test_a_valid_control_action_is_performed(state: str, action: str, after: str) -> None:
     children, line = ask(state, action)
     assert state_of(children["n2"]) == after
     assert line["answer"]["nodes"] == [{"name": "n1", "state": "running"}, {"name": "n2", "state": after}]
 
 
 @pytest.mark.parametrize("state", list(MAY_FOLLOW))
-def test_an_impossible_action_is_refused(state: str) -> None:
+def test_an_invalid_control_action_is_refused(state: str) -> None:
     for action in {"pause", "resume", "kill", "start", "cut", "heal"} - set(MAY_FOLLOW[state]):
         children, line = ask(state, action)
         assert line["refusal"]["kind"] == "refused"

@@ -16,7 +16,7 @@ from tests.guarantees.support.damage import quick_folder
 from tests.unit.small_cluster import SmallCluster
 
 
-def test_the_backlog_reaches_the_fence_before_rocksdb_delays_writes() -> None:
+def test_writes_are_refused_before_the_backlog_makes_rocksdb_stall() -> None:
     for folder in quick_folder():
         with closing(RocksDbEngine(folder, lambda callback: None)) as engine:
             data = engine._families[Space.DATA]

@@ -47,7 +47,9 @@ def configuration(*peers: str, **more: Any) -> NodeConfiguration:
         (("db2:7601", ELSEWHERE), {"peer_advertise": ELSEWHERE}, ELSEWHERE),
     ],
 )
-def test_a_node_finds_its_own_entry(peers: tuple[str, ...], more: dict[str, Any], entry: str) -> None:
+def test_a_node_finds_its_own_entry_in_the_list_of_nodes(
+    peers: tuple[str, ...], more: dict[str, Any], entry: str
+) -> None:
     assert own_entry(configuration(*peers, **more)) == entry
 
 
@@ -87,7 +89,9 @@ def test_a_node_that_is_missing_or_listed_twice_gets_an_error(
         ),
     ],
 )
-def test_addresses_follow_from_the_entry(entry: str, more: dict[str, Any], addresses: list[str]) -> None:
+def test_a_nodes_addresses_are_derived_from_its_list_entry(
+    entry: str, more: dict[str, Any], addresses: list[str]
+) -> None:
     """A name may lead to any address, here or for others: the node listens on all."""
     settled = settle_addresses(configuration(entry, "db2:7601", **more), is_new=True)
     names = [f"{what}_{kind}" for what in ("peer", "client", "http") for kind in ("listen", "advertise")]

@@ -33,7 +33,9 @@ def as_dict(flat: list[bytes]) -> dict[bytes, bytes]:
 @pytest.mark.slow
 @pytest.mark.sources
 @both_kinds
-def test_no_loop_turn_touches_most_of_a_collection(conflicts: Conflicts, pages_per_turn: Longest, monkeypatch):
+def test_no_single_loop_turn_processes_most_of_a_large_collection(
+    conflicts: Conflicts, pages_per_turn: Longest, monkeypatch
+):
     monkeypatch.setattr("quorate.values.collections.members._CHUNK_MEMBERS_MAX", 64)
     cluster, names = cluster_of(conflicts, fanout=4), [f"m{number:04}" for number in range(1_200)]
     monkeypatch.setattr("quorate.data.workspaces.workspace.PAGE_FANOUT", 4)
@@ -55,7 +57,7 @@ def test_no_loop_turn_touches_most_of_a_collection(conflicts: Conflicts, pages_p
 
 @pytest.mark.slow
 @both_kinds
-def test_long_writes_reply_as_without_pages(conflicts: Conflicts):
+def test_long_writes_give_the_same_replies_with_and_without_pages(conflicts: Conflicts):
     many = [f"m{number * 37 % 400}" for number in range(500)]
     commands = [
         ["SADD", "b:s", *many],
@@ -107,7 +109,7 @@ def test_a_rename_shows_the_old_value_or_the_new_one_and_loses_no_write(source_k
 
 @pytest.mark.extended
 @both_kinds
-def test_repeated_copies_reach_a_replica_that_was_away_and_leave_the_clock_short(conflicts: Conflicts):
+def test_repeated_copies_reach_a_returning_replica_and_keep_the_version_vector_short(conflicts: Conflicts):
     cluster = cluster_of(conflicts, anti_entropy=True)
     redis = client(cluster, 1)
     redis.call("HSET", "b:new", *fields(range(20)))
@@ -137,7 +139,7 @@ def test_a_copy_does_not_replace_a_target_that_was_created_meanwhile():
     assert (redis.receive(), other.call("SMEMBERS", "b:k")) == (0, [b"mine"])
 
 
-def test_a_transaction_renames_large_collections_and_goes_on_with_them():
+def test_a_transaction_can_rename_large_collections_and_keep_using_them():
     cluster = cluster_of("none", 5)
     redis = client(cluster, 1)
     for key in ("b:a", "b:c", "b:e"):
@@ -188,7 +190,7 @@ def test_very_different_copies_are_merged_in_steps_while_both_change(pages_per_t
 
 
 @pytest.mark.sources
-def test_a_script_starts_a_long_read_again_in_steps(pages_per_turn: Longest, monkeypatch: pytest.MonkeyPatch):
+def test_a_script_restarts_a_long_read_in_steps(pages_per_turn: Longest, monkeypatch: pytest.MonkeyPatch):
     cluster = cluster_of("none", fanout=4)
     redis = client(cluster, 1)
     redis.call("SADD", "b:s", *range(600))
@@ -255,7 +257,7 @@ def test_a_contested_put_finds_the_counters_of_a_collection_in_steps(pages_per_t
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_second_round_finds_the_members_that_stay_in_steps(pages_per_turn: Longest):
+def test_a_second_round_finds_the_surviving_members_in_steps(pages_per_turn: Longest):
     cluster = cluster_of("siblings", fanout=4)
     redis, coordinator = client(cluster, 1), cluster.nodes[1].coordinator
     assert isinstance(coordinated(cluster, 1, PutRequest(b"b", b"k", delete=True, operation=7)), PutResult)
@@ -271,7 +273,7 @@ def test_a_second_round_finds_the_members_that_stay_in_steps(pages_per_turn: Lon
     assert redis.call("HKEYS", "b:k") == [b"later"]
 
 
-def test_the_rows_of_a_busy_page_cache_are_collected_a_few_at_a_time():
+def test_a_busy_page_cache_frees_its_rows_a_few_at_a_time():
     store, threshold = cluster_of("siblings").nodes[1].storage.pages, gc.get_threshold()
     store.on_rows_cached = collect_young_objects
     gc.set_threshold(1 << 30)

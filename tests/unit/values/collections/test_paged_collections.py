@@ -65,7 +65,7 @@ def commands(rng: random.Random, with_lists: bool) -> list[list[Any]]:
 
 @pytest.mark.slow
 @both_kinds
-def test_commands_reply_as_without_pages_through_every_node(conflicts: Conflicts):
+def test_paged_collections_give_the_same_replies_as_unpaged_ones_through_every_node(conflicts: Conflicts):
     """Two of the five nodes are no replicas of a key, and fetch what they read."""
     clusters, rng = [cluster_of(conflicts, 5, fanout) for fanout in (2, 0)], random.Random(1)
     clients = [[client(cluster, node) for node in cluster.nodes] for cluster in clusters]
@@ -108,7 +108,7 @@ def test_changes_of_one_member_read_no_page_from_disk_and_leave_the_others_in_th
     assert not [key for key in read if key.startswith(PAGES)]
 
 
-def test_a_record_is_refused_when_its_root_has_been_removed():
+def test_a_record_is_refused_when_its_root_page_has_been_removed():
     cluster = cluster_of("siblings")
     client(cluster, 1).call("HSET", "b:k", *fields(range(50)))
     cluster.world.run(50)
@@ -130,7 +130,7 @@ def test_random_members_are_chosen_through_a_node_without_the_pages():
     assert set(redis.call("SRANDMEMBER", "b:k", 50)).isdisjoint(popped)
 
 
-def test_the_next_write_pages_a_large_record_that_has_no_pages():
+def test_the_next_write_splits_a_large_unpaged_record_into_pages():
     cluster = cluster_of("none", fanout=0)
     redis = client(cluster, 1)
     redis.call("RPUSH", "b:k", *range(100))
@@ -159,7 +159,7 @@ def test_a_replica_that_was_away_fetches_what_it_lacks(conflicts: Conflicts, los
 
 @both_kinds
 @pytest.mark.slow
-def test_a_transfer_ends_although_it_outlasts_every_message_and_the_collection_changes(conflicts: Conflicts):
+def test_a_page_transfer_finishes_although_it_is_slow_and_the_collection_keeps_changing(conflicts: Conflicts):
     cluster, rng = cluster_of(conflicts, anti_entropy=True), random.Random(1)
     first, _, slow = cluster.preference_list(b"k")[0]
     redis = client(cluster, first)
@@ -214,7 +214,7 @@ def test_a_fallback_copies_a_very_large_collection_only_if_writes_need_it():
 
 @pytest.mark.slow
 @both_kinds
-def test_pages_move_with_their_record_and_leave_with_it(conflicts: Conflicts):
+def test_pages_are_transferred_and_removed_together_with_their_record(conflicts: Conflicts):
     cluster = cluster_of(conflicts, 4)
     client(cluster, 1).call("HSET", "b:k", *fields(range(100)))
     (leaver, *stayers), (heir,) = cluster.preference_list(b"k")
@@ -270,7 +270,7 @@ def test_a_damaged_page_comes_back_from_another_replica(conflicts: Conflicts, is
     cluster.run_until(lambda: disk.get((Space.DATA, leaf)) == intact, "the page is back")
 
 
-def test_a_paged_collection_survives_both_conversions():
+def test_a_paged_collection_survives_conversion_in_both_directions():
     cluster = cluster_of("siblings")
     redis = client(cluster, 1)
     redis.call("HSET", "b:k", *fields(range(30)))

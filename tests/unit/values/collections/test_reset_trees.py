@@ -37,7 +37,7 @@ def leaderboard(size: int = 5, **more: Any) -> tuple[MembershipCluster, int, int
 
 @pytest.mark.slow
 @pytest.mark.parametrize("line", RESETS)
-def test_increments_on_the_other_side_of_a_partition_add_only_themselves(line: str):
+def test_increments_on_the_other_side_of_a_partition_do_not_revive_reset_counts(line: str):
     cluster, first, second = leaderboard()
     part(cluster, second)
     do(cluster, first, line)
@@ -54,7 +54,7 @@ def test_increments_on_the_other_side_of_a_partition_add_only_themselves(line: s
 @pytest.mark.sample(1)
 @pytest.mark.sources
 @pytest.mark.parametrize("line", [line for line in RESETS if line.split()[0] not in ("RENAME", "ZREMRANGEBYRANK")])
-def test_neither_the_write_nor_later_ones_touch_the_counters(line: str, pages_per_turn: Longest):
+def test_a_reset_and_later_writes_do_not_read_the_individual_counters(line: str, pages_per_turn: Longest):
     cluster, first, _ = leaderboard(3)
     if line.endswith("CTX"):
         line += " " + client(cluster, first).call("KV.GET", "b:k")[0].decode()
@@ -95,7 +95,7 @@ def test_a_concurrent_persist_keeps_the_whole_scores():
 
 
 @pytest.mark.slow
-def test_the_marks_move_with_their_record_and_outlast_the_removal_of_pages():
+def test_reset_markers_move_with_their_record_and_survive_page_removal():
     cluster, first, second = leaderboard()
     do(cluster, first, "DEL")
     heir = cluster.preference_list(b"k")[1][0]
@@ -107,7 +107,7 @@ def test_the_marks_move_with_their_record_and_outlast_the_removal_of_pages():
 
 
 @pytest.mark.extended
-def test_the_scores_survive_both_conversions():
+def test_scores_survive_conversion_in_both_directions():
     cluster, first, second = leaderboard()
     part(cluster, second)
     do(cluster, first, "DEL")
@@ -121,7 +121,7 @@ def test_the_scores_survive_both_conversions():
 
 
 @pytest.mark.extended
-def test_another_region_continues_its_counters():
+def test_another_region_can_keep_incrementing_its_counters_after_a_reset():
     cluster = cluster_of("siblings", 6, fanout=4, regions=("eu", "us"), anti_entropy=True)
     for number in range(20):
         do(cluster, 2, f"ZINCRBY 50 m{number}")
@@ -163,7 +163,7 @@ def test_a_string_frees_the_pages_of_the_counters_that_it_has_replaced(lines: li
 
 
 @pytest.mark.extended
-def test_the_marks_stay_until_a_replica_that_was_cut_off_has_merged_them():
+def test_reset_markers_stay_until_a_replica_that_was_cut_off_has_merged_them():
     cluster, first, second = collecting_leaderboard()
     part(cluster, second)
     do(cluster, first, "DEL")
@@ -179,7 +179,7 @@ def test_the_marks_stay_until_a_replica_that_was_cut_off_has_merged_them():
 
 
 @pytest.mark.extended
-def test_marks_that_return_from_one_replica_do_not_touch_new_counters():
+def test_reset_markers_that_return_from_one_replica_do_not_affect_new_counters():
     cluster, first, second = collecting_leaderboard()
     do(cluster, first, "SET text")
     cluster.wait(GRACE_HOURS + 1)

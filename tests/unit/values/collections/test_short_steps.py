@@ -121,7 +121,9 @@ def test_a_long_write_at_an_outdated_coordinator_takes_short_steps(conflicts: Co
 
 
 @pytest.mark.slow
-def test_writes_of_two_regions_meet_a_long_write_in_short_steps(watch: Longest, monkeypatch: pytest.MonkeyPatch):
+def test_writes_from_two_regions_merge_with_a_long_write_in_short_steps(
+    watch: Longest, monkeypatch: pytest.MonkeyPatch
+):
     cluster = cluster_of("siblings", 6, fanout=4, regions=("eu", "us"))
     near, far = client(cluster, 1), client(cluster, 2)
     near.call("HSET", "b:k", *fields(range(5)))

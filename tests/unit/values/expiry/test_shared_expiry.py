@@ -24,7 +24,7 @@ def written(actor: int, at_ms: int, kind: int, expiry_ms: int = 0) -> Sibling:
         with_bucket_expiry(written(2, 20, as_blind(BY_BUCKET)), 100),
     ],
 )
-def test_an_older_value_is_collected_with_the_one_that_was_to_replace_it(newer: Sibling) -> None:
+def test_an_older_value_is_collected_together_with_the_expired_value_that_replaced_it(newer: Sibling) -> None:
     record = Record({1: 1, 2: 1}, [written(1, 10, as_blind(BY_BUCKET)), newer])
     assert (len(live_siblings(record, 99)), live_siblings(record, 100)) == (2, [])
     assert collected(record, 100) is record
@@ -38,7 +38,7 @@ def test_the_expiry_of_an_older_value_leaves_the_newer() -> None:
     assert collected(record, 101) == Record(record.clock, [newer])
 
 
-def test_the_grace_of_a_backdated_tombstone_counts_from_the_delete() -> None:
+def test_the_grace_period_of_a_backdated_tombstone_counts_from_the_delete() -> None:
     record = Record({1: 1}, [written(1, 10, TOMBSTONE, 500)])
     assert collected(record, 500) is record
     assert collected(record, 501) is None

@@ -21,7 +21,7 @@ def put(record: Record | None, context: Context, actor: int, time: int, operatio
     return update(record, context, actor, time, b"%d" % time, "", VALUE, 0, operation)
 
 
-def test_a_first_put_has_counter_one_of_its_actor() -> None:
+def test_a_first_put_gets_counter_1_for_its_actor() -> None:
     record = update(None, EMPTY_CONTEXT, A, 10, b"v", "text/plain", VALUE, 99, 7)
     assert record == Record({A: 1}, [Sibling(A, 1, 10, b"v", "text/plain", VALUE, 99, 7)])
     assert context_of(record) == Context({A: 1}, 10)
@@ -57,7 +57,7 @@ def test_a_context_that_covers_a_put_also_replaces_its_second_round() -> None:
     assert record == Record({A: 1, B: 2}, [Sibling(A, 1, 21, b"11")])
 
 
-def test_a_context_that_knows_more_than_the_coordinator_is_remembered() -> None:
+def test_a_put_keeps_context_entries_that_its_coordinator_has_not_seen() -> None:
     record = put(put(None, EMPTY_CONTEXT, B, 5), Context({A: BLOCK, B: 1}, 20), A, 21)
     assert record == Record({A: BLOCK + 1, B: 1}, [Sibling(A, BLOCK + 1, 21, b"21")])
 
@@ -82,7 +82,7 @@ def test_a_context_with_a_false_time_does_not_put_effect_before_cause() -> None:
     assert [sibling.time for sibling in second.siblings] == [101]
 
 
-def test_sync_returns_the_side_that_has_everything() -> None:
+def test_sync_returns_the_input_that_already_contains_the_other() -> None:
     first = put(None, EMPTY_CONTEXT, A, 10)
     second = put(first, context_of(first), B, 11)
     blind = put(first, EMPTY_CONTEXT, B, 11)
@@ -95,7 +95,7 @@ def test_sync_returns_the_side_that_has_everything() -> None:
     assert sync(twin, first) is twin
 
 
-def test_sync_of_one_clock_with_different_siblings_is_a_full_merge() -> None:
+def test_sync_fully_merges_records_with_equal_clocks_and_different_siblings() -> None:
     """A last-write-wins replica dropped A's event, another one overwrote B's: what either dropped is gone."""
     both = put(put(None, EMPTY_CONTEXT, A, 10), EMPTY_CONTEXT, B, 11)
     pruned = resolve_last_write_wins(both)
@@ -104,7 +104,7 @@ def test_sync_of_one_clock_with_different_siblings_is_a_full_merge() -> None:
     assert sync(pruned, both) is pruned
 
 
-def test_a_tombstone_is_held_and_not_shown() -> None:
+def test_a_tombstone_is_stored_but_not_returned() -> None:
     value = put(None, EMPTY_CONTEXT, A, 10)
     deleted = update(value, context_of(value), A, 11, b"", "", TOMBSTONE, 0, 0)
     assert live_siblings(deleted, 0) == []
@@ -140,7 +140,7 @@ def test_writes_without_an_operation_id_are_never_mistaken_for_one_write() -> No
     assert context_after(record, {}, record.siblings[0], 0).clock == {A: 1}
 
 
-def test_the_winner_is_the_latest_then_the_highest_dot() -> None:
+def test_last_write_wins_picks_the_latest_time_and_then_the_highest_dot() -> None:
     early, late, tied = Sibling(B, 9, 10, b""), Sibling(A, 1, 11, b""), Sibling(A, 2, 11, b"")
     assert winner([early]) is early
     assert winner([early, late]) is late
@@ -155,7 +155,7 @@ def test_last_write_wins_keeps_the_clock_and_the_winner() -> None:
     assert resolve_last_write_wins(resolved) is resolved
 
 
-def test_an_operation_is_found_by_its_id_and_none_by_zero() -> None:
+def test_an_operation_is_found_by_its_id_and_id_zero_matches_none() -> None:
     record = put(put(None, EMPTY_CONTEXT, A, 10, operation=5), EMPTY_CONTEXT, B, 11)
     found = has_operation(record, 5)
     assert found is not None and found.dot == (A, 1)
@@ -163,7 +163,7 @@ def test_an_operation_is_found_by_its_id_and_none_by_zero() -> None:
     assert has_operation(record, 0) is None
 
 
-def test_a_delete_lists_the_writes_that_it_replaces_and_a_put_the_retried_ones() -> None:
+def test_a_delete_records_all_writes_that_it_replaces_and_a_put_only_retried_ones() -> None:
     value = put(None, EMPTY_CONTEXT, A, 10, operation=7)
     assert put(value, context_of(value), A, 11).siblings[0].ended == ()
     deleted = update(value, context_of(value), A, 11, b"", "", TOMBSTONE, 0, 8)

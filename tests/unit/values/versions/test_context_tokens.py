@@ -48,7 +48,7 @@ def forged_context(document: object) -> str:
 
 @examples(30)
 @given(contexts)
-def test_a_context_survives_its_token(context: Context) -> None:
+def test_a_context_round_trips_through_its_token(context: Context) -> None:
     token = encode_context(context)
     assert set(token) <= URL_SAFE
     assert decode_context(token) == context
@@ -71,7 +71,7 @@ def test_equal_contexts_have_equal_tokens() -> None:
     assert encode_context(Context({A: 1, B: 2}, 3)) == encode_context(Context({B: 2, A: 1}, 3))
 
 
-def test_the_largest_context_fits() -> None:
+def test_the_largest_context_fits_in_a_token() -> None:
     clock = {ACTOR_MAX - number: COUNTER_MAX for number in range(CONTEXT_ENTRIES_MAX)}
     context = Context(clock, TIME_MAX)
     token = encode_context(context)
@@ -88,14 +88,14 @@ def test_a_token_of_the_first_version_stays_readable() -> None:
     assert decode_context("AZKCzwABAAAAAAAFAs8AAgAAAAERcM0BLM8Bl3Qg3AAAB9xmZUE") == renumbered_context(context)
 
 
-def test_every_truncation_is_noticed() -> None:
+def test_every_truncation_of_a_token_is_detected() -> None:
     token = encode_context(Context({A: 3, B: 1}, 99 << 16))
     for length in range(1, len(token)):
         with pytest.raises(CallerError, match="malformed context"):
             decode_context(token[:length])
 
 
-def test_every_changed_character_is_noticed() -> None:
+def test_every_changed_character_of_a_token_is_detected() -> None:
     context = Context({A: 3, B: 1}, 99 << 16)
     token = encode_context(context)
     harmless = 0
@@ -143,7 +143,7 @@ def test_the_size_is_checked_before_anything_else() -> None:
         decode_context("!" * (CONTEXT_TOKEN_BYTES_MAX + 1))
 
 
-def test_another_version_is_refused_by_name() -> None:
+def test_a_token_of_another_version_is_refused_with_its_version() -> None:
     with pytest.raises(CallerError, match="version"):
         decode_context(forged(b"\x02" + msgspec.msgpack.encode([{A: 1}, 5])))
 

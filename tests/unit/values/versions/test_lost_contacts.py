@@ -14,7 +14,7 @@ def test_a_lost_contact_is_forgotten_only_after_enough_time_in_contact():
     assert times == [[7_000, 12_060], [12_060], []]
 
 
-def test_a_loss_affects_the_members_that_were_absent():
+def test_a_lost_contact_affects_only_the_members_that_were_absent():
     losses = LostContacts(100)
     losses.on_lost(1, (7_000, 7_000), [2], 0)
     assert [len(losses.affecting([member], 1)) for member in (1, 2, 3)] == [1, 1, 0]
@@ -27,7 +27,7 @@ def test_hints_are_awaited_for_as_long_as_the_member_was_away():
     assert [losses.affecting([1], now_ms)[0].awaits_hints for now_ms in (119_000, 121_000)] == [True, False]
 
 
-def test_many_losses_take_little_room_and_none_is_forgotten():
+def test_many_lost_contacts_take_little_space_and_none_is_forgotten():
     losses, times = LostContacts(100), [number * number for number in range(500)]
     for time in times:
         losses.on_lost(1, (time, time), (), time)

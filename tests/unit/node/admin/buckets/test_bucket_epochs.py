@@ -76,7 +76,7 @@ def test_a_deleted_bucket_is_empty_takes_new_keys_and_leaves_no_records(conflict
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-def test_nothing_returns_from_a_node_that_was_away_or_from_hints(conflicts: str) -> None:
+def test_a_deleted_buckets_keys_do_not_return_from_an_absent_node_or_from_hints(conflicts: str) -> None:
     cluster = of_kind(conflicts, 4)
     fill(cluster, b"b", b"old")
     cluster.kill(4)
@@ -152,7 +152,7 @@ def test_a_load_is_invisible_until_its_swap_and_a_rollback_can_be_undone() -> No
     assert stored(cluster) == 3 * len(KEYS)
 
 
-def test_a_load_that_another_has_overtaken_reaches_no_bucket() -> None:
+def test_a_load_that_another_load_has_superseded_is_never_swapped_in() -> None:
     cluster = MembershipCluster()
     first = done(step(cluster, "stage"))["staged"]
     done(step(cluster, "stage"))
@@ -161,7 +161,7 @@ def test_a_load_that_another_has_overtaken_reaches_no_bucket() -> None:
     assert values(cluster) == []
 
 
-def test_deleting_all_buckets_takes_one_entry_and_deleting_one_leaves_the_others() -> None:
+def test_deleting_all_buckets_takes_one_metadata_entry_and_deleting_one_leaves_the_others() -> None:
     cluster = MembershipCluster()
     longest = b"x" * 64
     for round_ in range(2):
@@ -184,7 +184,7 @@ def test_a_conditional_delete_spares_a_newer_bucket_epoch() -> None:
     assert len(values(cluster)) == len(KEYS)
 
 
-def test_a_context_from_before_replaces_nothing_and_meets_no_condition() -> None:
+def test_a_context_from_before_a_bucket_delete_replaces_nothing_and_meets_no_condition() -> None:
     for conflicts in ("siblings", "none"):
         cluster = of_kind(conflicts)
         context = write(cluster, b"b", KEYS[0], b"old").context
@@ -208,7 +208,7 @@ def test_a_cursor_does_not_continue_in_another_bucket_epoch(bucket: bytes) -> No
         assert cluster.call(partial(cluster.nodes[1].keys, KeysRequest(bucket, cursor=cursor))).kind == "caller"
 
 
-def test_the_previous_bucket_epoch_follows_new_members_and_properties() -> None:
+def test_the_bucket_epoch_kept_for_rollback_follows_new_members_and_properties() -> None:
     cluster = MembershipCluster()
     load(cluster, b"1")
     load(cluster, b"2")
@@ -323,7 +323,7 @@ def test_every_region_follows_a_swap_and_a_delete_and_keys_count_once() -> None:
     cluster.run_until(lambda: not stored(cluster), "the records are removed", step_ms=200)
 
 
-def test_a_restore_that_holds_writes_also_holds_those_of_a_deleted_bucket() -> None:
+def test_a_restore_that_blocks_writes_also_blocks_those_to_a_deleted_bucket() -> None:
     cluster = MembershipCluster(1)
     delete(cluster, b"b")
     done(cluster.call(partial(cluster.nodes[1].hold_writes, b"b", 5_000)))
@@ -346,7 +346,7 @@ def test_forked_rings_keep_the_deletes_of_both() -> None:
         assert [merged.entry(name).live for name in (b"a", b"b", b"c")] == [6, 5, 0]
 
 
-def test_a_delete_names_the_members_that_it_has_not_reached_and_works_during_a_join() -> None:
+def test_a_bucket_delete_names_unreached_members_and_works_during_a_join() -> None:
     cluster = MembershipCluster()
     fill(cluster, b"b", b"old")
     cluster.begin(1, MembershipChange("join", cluster.wait_to_join(4).name))

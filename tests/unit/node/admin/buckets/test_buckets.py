@@ -34,7 +34,7 @@ def test_properties_that_a_plan_depends_on_stay_fixed_during_it(changes: dict[st
 
 
 @pytest.mark.parametrize("stage", [Stage.READ_OLD, Stage.READ_NEW])
-def test_a_change_that_comes_during_a_short_plan_follows_it(stage: Stage) -> None:
+def test_a_bucket_change_during_a_short_plan_runs_after_it(stage: Stage) -> None:
     cluster = MembershipCluster(4)
     cluster.begin(1, MembershipChange("leave", "n4"))
     cluster.until_stage(stage)
@@ -46,7 +46,7 @@ def test_a_change_that_comes_during_a_short_plan_follows_it(stage: Stage) -> Non
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("stage", [Stage.READ_OLD, Stage.READ_NEW])
-def test_other_properties_change_and_the_plan_continues(stage: Stage) -> None:
+def test_properties_that_a_plan_does_not_depend_on_can_change_while_it_runs(stage: Stage) -> None:
     cluster = MembershipCluster(4)
     cluster.stock()
     cluster.begin(1, MembershipChange("leave", "n4"))

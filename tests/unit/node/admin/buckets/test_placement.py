@@ -48,7 +48,7 @@ def holders(cluster: MembershipCluster) -> dict[int, int]:
     return {number: len(cluster.held(number)) for number in cluster.running() if cluster.held(number)}
 
 
-def test_buckets_that_inherit_the_placement_share_a_pin_and_others_get_theirs_by_name() -> None:
+def test_buckets_that_inherit_together_placement_share_replicas_and_others_hash_by_name() -> None:
     table = BucketTable().changed(DEFAULTS, TOGETHER).changed(b"brief", {"ttl": "5"})
     table = table.changed(b"wide", {"placement": "spread"})
     assert [table.properties(name).pin for name in (DEFAULTS, b"any", b"brief", b"wide")] == [0, 0, 0, None]
@@ -57,21 +57,21 @@ def test_buckets_that_inherit_the_placement_share_a_pin_and_others_get_theirs_by
 
 
 @pytest.mark.parametrize("size", [3, 4, 6, 8])
-def test_the_first_replicas_of_the_pins_are_spread_over_the_members(size: int) -> None:
+def test_the_first_replicas_of_pinned_buckets_are_spread_over_the_members(size: int) -> None:
     lists = PreferenceLists(create_ring("c", [member(number) for number in range(1, size + 1)], 1024, 3))
     first = Counter(lists.replicas(pin, 3)[0] for pin in range(PINS))
     assert len(first) == size and max(first.values()) <= 2 * PINS // size
 
 
 @pytest.mark.parametrize("pins", [(None, None), (None, 0), (0, None), (PINS - 1, 0), (5, 5)])
-def test_a_scheme_holds_the_pins_beside_n_and_regions(pins: tuple[int | None, int | None]) -> None:
+def test_a_placement_scheme_includes_pinned_slots_as_well_as_n_and_regions(pins: tuple[int | None, int | None]) -> None:
     scheme = Quorum(3, 2, 2, Quorum(3, 2, 2, regions=255, pinned_to=pins[0]), 255, pinned_to=pins[1]).scheme
     assert (counts_of(scheme), regions_kept(scheme), pins_of(scheme)) == ((3, 3), (255, 255), pins)
     assert changes_nothing(scheme) == (pins[0] == pins[1])
 
 
 @pytest.mark.parametrize("bucket", [b"b", pytest.param(DEFAULTS, marks=pytest.mark.extended)])
-def test_the_keys_move_to_one_set_of_replicas_and_back(bucket: bytes) -> None:
+def test_changing_the_placement_moves_keys_to_one_replica_set_and_back(bucket: bytes) -> None:
     cluster = MembershipCluster(6)
     cluster.stock()
     assert isinstance(set_bucket(cluster, bucket, **TOGETHER), Admin)
@@ -84,7 +84,7 @@ def test_the_keys_move_to_one_set_of_replicas_and_back(bucket: bytes) -> None:
 
 
 @pytest.mark.extended
-def test_the_bucket_stays_together_through_a_departure_and_a_join() -> None:
+def test_a_pinned_bucket_stays_on_one_replica_set_through_a_leave_and_a_join() -> None:
     cluster = MembershipCluster(5)
     set_bucket(cluster, DEFAULTS, **TOGETHER)
     cluster.stock()
@@ -103,7 +103,7 @@ def test_the_bucket_stays_together_through_a_departure_and_a_join() -> None:
 
 
 @pytest.mark.extended
-def test_each_region_has_one_set_of_replicas() -> None:
+def test_a_pinned_bucket_has_one_replica_set_in_each_region() -> None:
     cluster = MembershipCluster(8, regions=("eu", "us"))
     cluster.stock()
     set_bucket(cluster, b"b", **TOGETHER)
@@ -112,7 +112,7 @@ def test_each_region_has_one_set_of_replicas() -> None:
     assert held == dict.fromkeys(eu + us, len(KEYS)) and len(held) == 6
 
 
-def test_a_new_cluster_can_have_together_as_its_default() -> None:
+def test_a_new_cluster_can_use_together_placement_as_its_default() -> None:
     file = found_cluster("c", [member(1)], NodeConfiguration(partitions=16, as_redis=True))
     assert of_value(file.founding()).buckets.properties(b"any").pin == 0
 
@@ -159,7 +159,7 @@ LARGE = {"BillingMode": "PROVISIONED", "ProvisionedThroughput": {"ReadCapacityUn
 
 
 @pytest.mark.parametrize(("more", "together"), [(STREAM, True), (STREAM | LARGE, False), ({}, False)])
-def test_an_item_has_the_replicas_of_its_completion_records_and_of_a_stream_with_one_shard(
+def test_an_item_shares_its_replicas_with_its_completion_records_and_a_one_shard_stream(
     more: dict[str, Any], together: bool
 ) -> None:
     cluster = TableCluster(5)

@@ -57,7 +57,7 @@ def test_a_store_that_has_forgotten_an_incarnation_was_restored(met: list[int]) 
     ],
     ids=["as long", "noted a little late", "longer", "the present one", "an earlier one"],
 )
-def test_an_incarnation_that_lasted_longer_than_the_disk_records_was_restored(
+def test_a_store_is_detected_as_restored_if_a_peer_saw_its_incarnation_run_longer(
     met: list[int], lasted_ms: int, expected: Verdict
 ) -> None:
     """The snapshot was taken while the store was in use, so that no incarnation is missing."""
@@ -66,7 +66,7 @@ def test_an_incarnation_that_lasted_longer_than_the_disk_records_was_restored(
     assert verdict(Greeting(0, {}, met, lasted_ms)) is Verdict.FINE, "the disk does not know how long it was"
 
 
-def test_a_new_store_has_forgotten_nothing() -> None:
+def test_a_new_store_is_not_treated_as_restored() -> None:
     assert verdict(Greeting(0, {}, [50, 300]), knows(incarnations=[400])) is Verdict.FINE
 
 
@@ -79,7 +79,7 @@ def test_a_process_that_has_sent_less_than_its_peer_received_was_restored_with_i
     assert verdict(of_another_incarnation, sent=0) is Verdict.FINE
 
 
-def test_a_later_incarnation_belongs_to_a_copy_unless_no_peer_knows_this_store() -> None:
+def test_a_later_incarnation_is_treated_as_a_clone_unless_no_peer_knows_this_store() -> None:
     visited = Greeting(0, {}, [300, 400])
     assert verdict(visited) is Verdict.VISITED
     assert verdict(visited, knows(connected=False)) is Verdict.RESUMED
@@ -106,20 +106,20 @@ ALSO_N3 = knows(contacts={3: Contact(30, since_ms=HOUR)})
     ids=["the same", "another store beside it", "a restart just now", "an earlier one", "of former days", "of ours",
          "an empty disk that got its name", "a stranger"],
 )  # fmt: skip
-def test_two_simultaneous_stores_of_one_member_mean_two_clusters(
+def test_two_simultaneous_stores_of_one_member_are_treated_as_separate_clusters(
     contacts: dict[int, Contact], expected: Verdict
 ) -> None:
     assert verdict(Greeting(HOUR, contacts), ALSO_N3) is expected
 
 
-def test_a_copy_that_ran_while_its_original_was_connected_is_not_mistaken_for_a_restart() -> None:
+def test_a_clone_that_ran_while_its_original_was_connected_is_not_mistaken_for_a_restart() -> None:
     """n1 is stopped for maintenance, and a copy of it that has been running elsewhere connects."""
     original = knows(contacts={1: Contact(9, since_ms=HOUR, last_ms=60_000)})
     assert verdict(Greeting(30_000, {}), original) is Verdict.FINE, "begun after the original was gone"
     assert verdict(Greeting(HOUR, {}), original) is Verdict.ALIEN
 
 
-def test_a_known_peer_stays_accepted_whichever_copies_have_connected_to_it() -> None:
+def test_a_known_peer_stays_accepted_whichever_clones_have_connected_to_it() -> None:
     polluted = Greeting(HOUR, {3: Contact(31, since_ms=HOUR), 2: Contact(299, since_ms=HOUR)}, [299])
     assert verdict(polluted, ALSO_N3) is Verdict.ALIEN
     acquainted = knows(contacts={**ALSO_N3.contacts, 1: Contact(10, since_ms=HOUR)})
@@ -129,7 +129,7 @@ def test_a_known_peer_stays_accepted_whichever_copies_have_connected_to_it() -> 
 # --- on the wire ---
 
 
-def test_greetings_are_bounded() -> None:
+def test_the_size_of_a_peer_greeting_is_bounded() -> None:
     contacts = {2**16 - 1 - number: Contact(2**48 - 1, 2**40, 2**47, 2**47) for number in range(CONTACTS_MAX)}
     greeting = Greeting(2**47, contacts, [EPOCH_GIVEN_MAX] * INCARNATIONS_MET_MAX)
     encoded = encode_greeting(greeting)

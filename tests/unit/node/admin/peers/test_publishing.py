@@ -32,7 +32,7 @@ def test_a_message_reaches_all_other_nodes_once_and_in_order() -> None:
     assert received == {1: [], 2: expected, 3: expected}
 
 
-def test_a_node_that_cannot_be_reached_misses_messages_and_others_do_not() -> None:
+def test_only_an_unreachable_node_misses_published_messages() -> None:
     cluster = SmallCluster()
     received = listening(cluster)
     cluster.cut(1, 2)
@@ -43,7 +43,7 @@ def test_a_node_that_cannot_be_reached_misses_messages_and_others_do_not() -> No
     assert cluster.counter("published_messages_dropped") == 0
 
 
-def test_a_node_that_lags_misses_messages() -> None:
+def test_published_messages_are_dropped_for_a_lagging_node() -> None:
     cluster = SmallCluster()
     received = listening(cluster)
     cluster.waiting_bytes[1, 2] = PUBLISHED_WAITING_BYTES_MAX + 1

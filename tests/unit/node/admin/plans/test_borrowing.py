@@ -61,7 +61,7 @@ def test_writes_and_reads_continue_without_the_newcomer_and_one_member(size: int
         assert len(set(map(tuple, values.values()))) == 1 and values[1], key
 
 
-def test_writes_during_both_absences_are_on_two_nodes_when_both_return_without_them() -> None:
+def test_writes_made_while_two_nodes_were_away_still_have_two_copies_after_they_return() -> None:
     """The write counts as being on W nodes of both sides, so it must survive even if the plan is aborted."""
     cluster, _ = joining(3, Stage.READ_OLD)
     cluster.kill(3)

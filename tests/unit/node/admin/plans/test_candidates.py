@@ -24,7 +24,7 @@ def refusal(cluster: MembershipCluster, change: MembershipChange) -> str:
     return result.message
 
 
-def test_a_candidate_is_recorded_and_told_its_status() -> None:
+def test_a_joining_node_is_recorded_and_receives_its_status() -> None:
     cluster = MembershipCluster(3)
     reply = ask(cluster, candidacy())
     assert (reply.refused, reply.ring) == ("", without_secrets(cluster.founding))
@@ -50,7 +50,7 @@ def test_a_candidate_is_recorded_and_told_its_status() -> None:
         ({"http_address": "h" * 256 + ":7501"}, "more than 260 characters"),
     ],
 )
-def test_an_invalid_candidate_is_told_the_reason(changes: dict[str, Any], reason: str) -> None:
+def test_an_invalid_join_request_is_refused_with_the_reason(changes: dict[str, Any], reason: str) -> None:
     cluster = MembershipCluster(3)
     assert reason in ask(cluster, candidacy(**changes)).refused
     assert waiting(cluster) == []
@@ -95,7 +95,7 @@ def test_a_member_that_any_node_can_reach_keeps_its_identity() -> None:
     assert reply.returns_as == ""
 
 
-def test_a_minority_gives_no_identity_back() -> None:
+def test_a_minority_cannot_restore_a_members_identity() -> None:
     """The others may all be healthy, on the other side of a network partition."""
     cluster = MembershipCluster(5)
     for number in (3, 4, 5):
@@ -107,7 +107,7 @@ def test_a_minority_gives_no_identity_back() -> None:
     assert "quorate force --lost n3 --lost n4 --lost n5" in reply.waits_for
 
 
-def test_a_split_network_gives_no_identity_back() -> None:
+def test_a_members_identity_is_not_restored_during_a_network_partition() -> None:
     """n4 and n5 may both be well, and acknowledge each other's writes. Their old stores would then meet new ones."""
     cluster = MembershipCluster(5)
     cluster.kill(4)
@@ -138,7 +138,7 @@ def test_a_node_that_was_removed_is_refused_forever() -> None:
     assert ask(cluster, candidacy(8, name="n4")).refused == "", "its name is free again"
 
 
-def test_a_silent_candidate_is_forgotten() -> None:
+def test_a_joining_node_that_goes_silent_is_forgotten() -> None:
     cluster = MembershipCluster(3)
     ask(cluster, candidacy())
     cluster.world.run(SILENT_AFTER_MS - 100)
@@ -148,7 +148,7 @@ def test_a_silent_candidate_is_forgotten() -> None:
     assert "waiting nodes: none" in refusal(cluster, MembershipChange("join", "n7"))
 
 
-def test_the_longest_silent_candidate_is_dropped_at_the_limit() -> None:
+def test_the_joining_node_that_was_silent_longest_is_dropped_at_the_limit() -> None:
     """Anyone with the cluster secret can invent candidates. Those must not keep real ones out."""
     cluster = MembershipCluster(3)
     for index in range(10, 10 + CANDIDATES_MAX):

@@ -88,7 +88,7 @@ def test_a_change_that_gets_no_votes_at_first_is_not_planned_again(monkeypatch: 
 
 
 @pytest.mark.extended
-def test_another_weight_moves_tokens_and_no_members() -> None:
+def test_a_weight_change_moves_tokens_and_keeps_the_members() -> None:
     cluster = stocked(5)
     owned = cluster.ring.owners.count(2)
     cluster.begin(3, MembershipChange("weight", "n2", weight=3))
@@ -99,7 +99,7 @@ def test_another_weight_moves_tokens_and_no_members() -> None:
 
 
 @pytest.mark.slow
-def test_another_zone_moves_replicas_and_no_tokens() -> None:
+def test_a_zone_change_moves_replicas_and_keeps_the_tokens() -> None:
     cluster = stocked(6)
     for name, zone in (("n2", "b"), ("n4", "b"), ("n6", "c")):
         cluster.begin(3, MembershipChange("relocate", name, zone=zone))

@@ -132,7 +132,7 @@ def test_a_stuck_force_is_fixed_by_another_one() -> None:
     change(cluster, 9)
 
 
-def test_a_ledger_of_an_earlier_release_is_good_for_a_force_after_the_next_decision() -> None:
+def test_voter_state_from_an_earlier_release_allows_a_force_after_the_next_decision() -> None:
     cluster = MembershipCluster(5)
     change(cluster, 1)
     for number in (2, 3):

@@ -121,7 +121,7 @@ def test_the_last_stage_does_not_wait_for_a_leaver_that_has_stopped_for_good() -
     cluster.until_steady(LEAVER_PATIENCE_MS / 2)
 
 
-def test_a_ring_is_asked_for_again_at_once_when_a_newer_one_is_wanted() -> None:
+def test_a_node_requests_the_ring_again_immediately_when_it_needs_a_newer_one() -> None:
     cluster = MembershipCluster(2)
     rings = cluster.nodes[1].rings
 
@@ -150,7 +150,7 @@ def test_a_member_that_a_forced_ring_has_overtaken_recovers_again() -> None:
     assert memory(cluster, 2) == Memory.RECOVERED
 
 
-def test_an_abstaining_member_votes_only_when_all_are_idle_at_the_same_time() -> None:
+def test_an_abstaining_member_votes_again_only_when_no_voter_has_a_vote_in_progress() -> None:
     """A voter's earlier answer does not count if another voter was counting votes at that time."""
     cluster = decided(3)
     transmit = cluster.transmit
@@ -175,7 +175,7 @@ def test_an_abstaining_member_votes_only_when_all_are_idle_at_the_same_time() ->
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("heard", [True, False])
-def test_a_leaving_member_exits_when_its_data_is_handed_over_or_long_refused(heard: bool) -> None:
+def test_a_leaving_member_exits_once_its_data_is_handed_over_or_has_long_been_refused(heard: bool) -> None:
     cluster = MembershipCluster(4)
     cluster.stock()
     transmit = cluster.transmit

@@ -145,7 +145,7 @@ def test_a_newcomer_counts_as_filled_only_once_its_data_is_durable() -> None:
     cluster.check_all()
 
 
-def test_a_write_during_a_plan_needs_w_of_both_sides() -> None:
+def test_a_write_during_a_plan_needs_w_of_both_the_old_and_the_new_replicas() -> None:
     """A strict write with two acknowledgements from the old side and one from the new side has not succeeded yet."""
     cluster = entered()
     node = cluster.nodes[1]
@@ -164,7 +164,7 @@ def test_a_write_during_a_plan_needs_w_of_both_sides() -> None:
 
 
 @pytest.mark.slow
-def test_a_node_filled_for_one_plan_is_filled_again_for_the_next() -> None:
+def test_a_node_filled_for_one_plan_is_filled_again_for_the_next_plan() -> None:
     cluster = entered()
     cluster.until_steady()
     cluster.wait_to_join(5)

@@ -182,7 +182,7 @@ def test_a_change_that_another_proposer_completes_is_not_reported_as_refused(
     assert [cluster.nodes[3].bucket_properties(bucket).ttl for bucket in (b"first", b"second")] == [7, 8]
 
 
-def test_a_change_is_done_when_the_ring_with_it_is_durable_and_not_refused_meanwhile(
+def test_a_change_is_reported_as_done_only_once_its_ring_is_durable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """n2 completes n1's proposal while n1's disk is slow. n1 must report success only once that ring is durable on
@@ -223,7 +223,7 @@ def test_a_decided_change_that_the_disk_refuses_has_an_unknown_outcome(monkeypat
     assert cluster.nodes[3].bucket_properties(b"first").ttl == 7
 
 
-def test_a_change_that_was_decided_and_changed_again_is_not_made_once_more(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_change_that_was_decided_and_then_overridden_is_not_applied_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """n1 misses both the decision on its proposal and a later change. Applying its change again would undo the later
     one."""
     cluster = MembershipCluster(3)

@@ -62,7 +62,7 @@ def test_a_region_gets_all_data_once_it_has_n_nodes() -> None:
 
 
 @pytest.mark.slow
-def test_data_for_a_new_region_crosses_the_long_link_once() -> None:
+def test_data_for_a_new_region_crosses_the_link_between_regions_once() -> None:
     far: list[bytes] = []
     near: list[bytes] = []
 
@@ -150,14 +150,14 @@ def test_every_region_must_get_a_write_even_while_clients_are_handed_over() -> N
 
 
 @pytest.mark.slow
-def test_one_of_a_regions_three_nodes_cannot_simply_leave() -> None:
+def test_one_of_a_regions_three_nodes_cannot_leave_if_too_few_would_remain() -> None:
     cluster = with_second_region()
     ring = cluster.ring_now()
     with pytest.raises(CallerError, match="n=3 needs 3 nodes"):
         plan_leave(ring, [5], cluster.nodes[1].view.quorums)
 
 
-def test_a_new_node_without_a_region_is_refused_where_all_have_one() -> None:
+def test_a_new_node_without_a_region_is_refused_if_all_members_have_one() -> None:
     cluster = MembershipCluster(3, regions=["eu"])
     ring, quorums = cluster.ring_now(), cluster.nodes[1].view.quorums
     with pytest.raises(CallerError, match=r"Start it again with --region \(regions: eu\)"):
@@ -236,7 +236,7 @@ def test_a_majority_of_two_regions_reads_what_a_majority_of_three_decided() -> N
 
 
 @pytest.mark.slow
-def test_a_region_that_gives_a_bucket_up_still_finds_what_it_has_acknowledged() -> None:
+def test_a_region_that_stops_storing_a_bucket_still_reads_the_writes_it_acknowledged() -> None:
     cluster = MembershipCluster(9, regions=["eu", "us", "ap"], anti_entropy=True)
     for one in US:
         for other in EU:

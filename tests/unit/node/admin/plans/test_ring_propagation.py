@@ -116,7 +116,7 @@ def test_leftover_copies_of_one_plan_stay_during_the_next() -> None:
     assert any(len(cluster.held(number)) < len(before[number]) for number in (1, 2, 3)), "afterwards it goes"
 
 
-def test_a_peer_is_answered_only_from_complete_copies() -> None:
+def test_a_node_answers_peers_only_from_complete_copies() -> None:
     cluster = MembershipCluster(4)
     cluster.stock()
     node, engine = cluster.nodes[2], cluster.engines[2]

@@ -26,7 +26,7 @@ def test_each_tiny_bucket_costs_about_one_scan_in_the_whole_cluster(monkeypatch:
     assert len(scans) < 1.5 * len(names)
 
 
-def test_small_buckets_share_the_work_of_a_turn(monkeypatch: pytest.MonkeyPatch):
+def test_small_buckets_are_counted_together_in_one_loop_turn(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(bucket_census, "CHUNK_RECORDS", 32)
     cluster = MembershipCluster(1, partitions=1)
     for number in range(300):

@@ -41,7 +41,7 @@ def test_the_loss_of_a_node_leaves_the_others_ready(size: int) -> None:
     assert ready(cluster) == others
 
 
-def test_the_last_two_nodes_stay_ready_when_they_describe_their_stores_again() -> None:
+def test_the_last_two_nodes_stay_ready_when_they_report_their_store_state_again() -> None:
     cluster = SmallCluster()
     cluster.kill(3)
     settle(cluster)
@@ -61,7 +61,7 @@ def test_the_others_can_be_restarted_while_a_node_is_down() -> None:
     assert ready(cluster) == [1, 2]
 
 
-def test_a_restarted_node_is_ready_when_it_has_what_it_missed() -> None:
+def test_a_restarted_node_is_ready_once_it_has_caught_up() -> None:
     cluster = SmallCluster()
     cluster.kill(3)
     for key in KEYS:
@@ -98,7 +98,7 @@ def test_half_of_a_cluster_serves_the_partitions_that_it_can() -> None:
     assert ready(cluster) == [1, 2, 3, 4, 5, 6]
 
 
-def test_suspicions_do_not_count() -> None:
+def test_suspected_peers_do_not_make_a_node_unready() -> None:
     """In an overloaded cluster everybody suspects everybody."""
     cluster = SmallCluster()
     for number, node in cluster.nodes.items():
@@ -118,7 +118,7 @@ def test_a_node_with_an_empty_disk_is_ready_when_it_is_filled() -> None:
     assert ready(cluster) == [1, 2, 3]
 
 
-def test_nodes_that_all_lack_something_are_all_ready() -> None:
+def test_nodes_are_ready_if_all_of_them_are_missing_some_data() -> None:
     """After a power failure, say: no node is better than another, and the cluster has to serve."""
     cluster = SmallCluster()
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
@@ -134,7 +134,7 @@ def test_nodes_that_all_lack_something_are_all_ready() -> None:
     assert ready(cluster) == [1, 2]
 
 
-def test_a_failed_disk_counts_and_a_full_one_does_not() -> None:
+def test_a_failed_disk_makes_a_node_unready_and_a_full_one_does_not() -> None:
     cluster = SmallCluster()
     for number in cluster.nodes:
         cluster.nodes[number].read_only_mode.enter(Cause.DISK_FULL, "the disk is full")
@@ -143,7 +143,7 @@ def test_a_failed_disk_counts_and_a_full_one_does_not() -> None:
     assert cluster.nodes[1].lacking() == "this node is in read-only mode: no such device"
 
 
-def test_a_node_that_may_be_an_old_copy_waits_to_be_confirmed() -> None:
+def test_a_node_that_may_have_a_restored_disk_is_not_ready_until_peers_confirm_it() -> None:
     cluster = SmallCluster()
     cluster.wipe(1)
     cluster.boot(1)
@@ -182,7 +182,7 @@ def test_after_a_power_failure_a_node_is_ready_when_it_serves(rebooted):
     assert cluster.nodes[2].groups.can_vote() and cluster.values_at(2) == [b"0", b"0"]
 
 
-def test_a_restarted_node_outwaits_cached_dns_names(monkeypatch):
+def test_a_restarted_node_is_not_ready_until_cached_dns_names_have_expired(monkeypatch):
     member = small_cluster.member
     monkeypatch.setattr(small_cluster, "member", lambda n, region: replace(member(n, region), peer_address=f"n{n}:1"))
     cluster = SmallCluster()
@@ -198,14 +198,14 @@ def test_a_restarted_node_outwaits_cached_dns_names(monkeypatch):
 
 @pytest.mark.sources
 @pytest.mark.extended
-def test_it_is_noticed_if_a_node_is_ready_without_its_votes():
+def test_a_node_that_is_ready_before_it_can_vote_is_caught():
     with caught("a-node-is-ready-without-its-votes"):
         test_after_a_power_failure_a_node_is_ready_when_it_serves((2, 3))
 
 
 @pytest.mark.sources
 @pytest.mark.extended
-def test_it_is_noticed_if_a_node_is_ready_before_it_catches_up():
+def test_a_node_that_is_ready_before_it_catches_up_is_caught():
     with caught("a-node-is-ready-before-it-catches-up"):
         test_a_restarted_node_compares_its_consistent_keys_before_it_is_ready()
 

@@ -43,7 +43,7 @@ def test_status_warns_of_a_region_that_is_too_small_to_store_data(nodes: int, wa
 
 
 @pytest.mark.extended
-def test_a_region_is_behind_by_the_way_there() -> None:
+def test_a_regions_lag_includes_the_one_way_latency_to_it() -> None:
     cluster = with_distant_region()
     for index in range(40):
         cluster.put(EU[index % 3], b"key%d" % index, b"value")
@@ -71,7 +71,7 @@ def test_writes_that_wait_for_a_region_are_counted_with_their_age() -> None:
     assert regions_of(cluster)["us"]["behind"]["eu"]["hints"] == 0
 
 
-def test_where_there_is_one_region_nothing_names_it() -> None:
+def test_status_mentions_no_region_if_there_is_only_one() -> None:
     cluster = SmallCluster(3)
     document = cluster.call(cluster.nodes[1].status).document
     assert "region" not in repr(document)

@@ -52,7 +52,7 @@ def question(cluster: SmallCluster, bucket: bytes = b"", node: int = 1) -> list[
     return answers
 
 
-def test_an_idle_cluster_says_that_it_has_not_measured_enough() -> None:
+def test_an_idle_cluster_reports_too_few_measurements_for_an_estimate() -> None:
     cluster = SmallCluster(3)
     found = ask(cluster)
     assert (found["ready"], found["reason"]) == (False, "not enough measurements yet (0 of 1000)")
@@ -107,7 +107,7 @@ def test_a_slow_replica_shows_in_the_estimate() -> None:
 
 
 @pytest.mark.slow
-def test_one_computation_serves_all_requests_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_staleness_estimate_is_cached_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = measured_cluster()
     runs: list[int] = []
     run = Trials.run
@@ -126,7 +126,9 @@ def test_one_computation_serves_all_requests_for_a_while(monkeypatch: pytest.Mon
 
 
 @pytest.mark.slow
-def test_another_n_needs_its_own_computation_and_another_r_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_staleness_estimate_is_recomputed_for_another_n_but_not_for_another_r(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     cluster = measured_cluster()
     made: list[Trials] = []
     monkeypatch.setattr(Trials, "__init__", _noting(Trials.__init__, made))
@@ -149,7 +151,7 @@ def _noting(init: Any, made: list[Trials]) -> Any:
     return noting
 
 
-def test_a_single_replica_is_certain_without_any_measurement() -> None:
+def test_a_single_replica_is_reported_as_never_stale_without_measurements() -> None:
     cluster = SmallCluster(1, defaults=BucketProperties(n=1, r=1, w=1))
     found = ask(cluster)
     assert [
@@ -173,7 +175,7 @@ def test_a_fenced_node_reports_why_it_has_no_estimate() -> None:
 
 
 @pytest.mark.slow
-def test_commits_are_timed_as_durably_as_the_bucket_asks() -> None:
+def test_commit_times_are_measured_at_the_buckets_durability_level() -> None:
     cluster = measured_cluster()
     syncs: list[int] = []
     engine = cluster.engines[1]
@@ -188,7 +190,7 @@ def test_commits_are_timed_as_durably_as_the_bucket_asks() -> None:
 
 
 @pytest.mark.slow
-def test_bad_buckets_and_too_many_questions_are_refused() -> None:
+def test_staleness_requests_for_invalid_buckets_or_above_the_rate_limit_are_refused() -> None:
     cluster = SmallCluster(3)
     (refused,) = question(cluster, b"a:b")
     assert isinstance(refused, Failure) and refused.kind == "caller"

@@ -169,7 +169,7 @@ def test_an_increment_does_not_hide_other_siblings(other: str, shown: list[bytes
     ],
 )
 @pytest.mark.parametrize("stale_is_first", [True, False])
-def test_a_missed_write_counts_as_earlier_whatever_its_time(
+def test_a_missed_write_is_ordered_earlier_whatever_its_timestamp(
     before: str, missed: str, line: str, stale_is_first: bool
 ) -> None:
     cluster = RedisCluster("strict=true")
@@ -197,7 +197,7 @@ def test_a_missed_write_counts_as_earlier_whatever_its_time(
         ("ttl=0", "SET b:k new; EXPIRE b:k 20"),
     ],
 )
-def test_the_expiry_of_a_value_does_not_uncover_one_that_it_has_missed(properties: str, newer: str) -> None:
+def test_the_expiry_of_a_value_does_not_revive_an_older_one_that_its_write_missed(properties: str, newer: str) -> None:
     cluster = RedisCluster(properties)
     cluster.call(cluster.first, "SET b:k first")
     cluster.on_both_sides("KV.PUT b:k 7 TTL 0", newer)
@@ -253,7 +253,7 @@ def test_a_delete_that_replies_0_has_not_removed_a_put_between_its_rounds(
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("own", ["SET b:k 5 EX 10", "SET b:k 5 EX 10; INCR b:k", "INCR b:k; EXPIRE b:k 10"])
 @pytest.mark.parametrize("ttl", [0, 100])
-def test_the_buckets_ttl_does_not_become_the_keys_own_by_outlasting_it(own: str, ttl: int) -> None:
+def test_a_bucket_ttl_does_not_turn_into_a_key_ttl_by_being_longer(own: str, ttl: int) -> None:
     cluster = RedisCluster(f"ttl={ttl}")
     cluster.call(cluster.first, "SET b:k 1")
     cluster.on_both_sides(own, "SET b:k 7; INCR b:k")
@@ -263,7 +263,7 @@ def test_the_buckets_ttl_does_not_become_the_keys_own_by_outlasting_it(own: str,
         cluster.wait(hours=0.02)
 
 
-def test_a_copied_collection_gets_a_concurrent_lifetime_as_one_key() -> None:
+def test_a_concurrent_ttl_change_applies_to_a_whole_copied_collection() -> None:
     cluster = RedisCluster()
     cluster.call(cluster.first, "SADD b:k old; SADD b:{k} copied")
     cluster.on_both_sides("COPY b:{k} b:k REPLACE", "EXPIRE b:k 100; SADD b:k added")
@@ -277,7 +277,7 @@ def test_a_copied_collection_gets_a_concurrent_lifetime_as_one_key() -> None:
     ("missed", "count", "ttl"),
     [("KV.DEL b:k CTX {context}", 1, -1), ("KV.DEL b:k CTX {older}", 2, 100)],
 )
-def test_a_sketch_does_not_revive_elements_whose_delete_its_coordinator_has_missed(
+def test_a_hyperloglog_write_does_not_revive_elements_whose_delete_its_coordinator_missed(
     conflicts: str, missed: str, count: int, ttl: int
 ) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}", "strict=true")

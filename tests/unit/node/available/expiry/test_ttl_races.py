@@ -71,7 +71,7 @@ def test_an_append_after_the_expiry_keeps_a_value_that_was_extended_elsewhere() 
     assert shown == [[b"a", b"bc"], [b"bc"]]
 
 
-def test_a_saved_entry_gets_a_concurrent_change_of_its_lifetime() -> None:
+def test_a_console_save_keeps_a_concurrent_ttl_change() -> None:
     cluster = TaggedCluster()
     node, ports = cluster.nodes[cluster.first], cluster.ports[cluster.first]
     cluster.call(cluster.first, "SET b:{k} a EX 500")
@@ -86,7 +86,7 @@ def test_a_saved_entry_gets_a_concurrent_change_of_its_lifetime() -> None:
 
 
 @pytest.mark.extended
-def test_edits_and_lifetimes_race_on_a_healthy_cluster() -> None:
+def test_racing_edits_and_ttl_changes_both_survive_on_a_healthy_cluster() -> None:
     cluster = TaggedCluster()
     for number, (creation, delay_ms) in enumerate(product(CREATIONS[1::2], range(7))):
         cluster.call(cluster.first, on_numbered_key(number, creation))
@@ -121,7 +121,7 @@ def test_no_append_is_lost_while_its_coordinator_stops_cleanly(stop_ms: int) -> 
 
 
 @pytest.mark.extended
-def test_pops_and_removals_of_ranges_race_on_a_healthy_cluster() -> None:
+def test_racing_pops_and_range_removals_stay_exact_on_a_healthy_cluster() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, "SADD b:{k} a b c")
     popped = race(cluster, *[(0, node, "SPOP b:{k}") for node in cluster.nodes])
@@ -139,7 +139,7 @@ def test_pops_and_removals_of_ranges_race_on_a_healthy_cluster() -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("creation", "other"), [("SET b:{k} 1", "APPEND b:{k} 2"), ("INCR b:{k}", "EXPIRE b:{k} 100")])
-def test_a_move_neither_repeats_a_value_nor_misses_a_lifetime(creation: str, other: str) -> None:
+def test_a_move_neither_duplicates_a_value_nor_misses_a_ttl_change(creation: str, other: str) -> None:
     cluster = TaggedCluster()
     for delay_ms in range(0, 20, 2):
         cluster.call(cluster.first, creation)

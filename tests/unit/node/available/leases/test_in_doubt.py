@@ -43,7 +43,7 @@ from tests.unit.takes import TAKES, change_after_each_prepare, faults_of, left_i
 @pytest.mark.slow
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
 @pytest.mark.parametrize("origin", ["first", "fallback"])
-def test_the_outcome_is_known_whenever_a_fault_begins(creation: str, take: str, wanted: list[bytes], origin: str):
+def test_a_pops_outcome_is_known_whenever_a_fault_begins(creation: str, take: str, wanted: list[bytes], origin: str):
     cluster = TaggedCluster()
     node = getattr(cluster, origin)
     for name, (begin, end) in faults_of(cluster, node).items():
@@ -100,7 +100,7 @@ def test_a_pop_gets_only_data_that_no_other_client_got(conflicts, creation, take
 
 
 @pytest.mark.extended
-def test_two_regions_share_the_increments_of_a_counter() -> None:
+def test_getdels_in_two_regions_return_each_increment_once() -> None:
     cluster = Regions()
     cluster.call(EU[0], on_key("SET @ 100; INCRBY @ 5; wait 500; PING"))
     transmit = cluster.transmit
@@ -122,7 +122,7 @@ def test_two_regions_share_the_increments_of_a_counter() -> None:
 
 
 @pytest.mark.extended
-def test_a_long_pop_gets_the_members_that_another_has_left() -> None:
+def test_a_multi_member_pop_gets_the_members_that_another_pop_left() -> None:
     cluster, members = TaggedCluster(), sorted(b"m%d" % number for number in range(3_000))
     cluster.call(cluster.first, on_key(f"SADD @ {b' '.join(members).decode()}; wait 100; PING"))
     disagree(cluster)
@@ -163,7 +163,7 @@ def test_a_pop_that_ignores_completion_records_is_caught() -> None:
         test_completion_records_survive_restarts("SPOP @", None)
 
 
-def test_replicas_that_restart_before_another_pop_still_ask_for_its_completion_record() -> None:
+def test_replicas_that_restart_before_another_pop_still_request_its_completion_record() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "SPOP @")
@@ -246,7 +246,7 @@ def test_a_lost_reply_does_not_lose_the_value() -> None:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
-def test_data_that_only_its_coordinator_had_does_not_come_back_with_it(creation, take, wanted) -> None:
+def test_data_that_only_the_coordinator_held_does_not_reappear_when_it_returns(creation, take, wanted) -> None:
     cluster = TaggedCluster("w=1")
     end = drop(cluster, lambda sender, target, message: isinstance(message, (Write, WriteBatch)))
     cluster.call(cluster.first, on_key(creation))
@@ -292,7 +292,7 @@ def busy(cluster: TaggedCluster) -> Callable[[], None]:
 
 
 @pytest.mark.parametrize(("rival", "wanted"), [("SPOP @", b"job"), ("SREM @ job", 1)])
-def test_a_write_that_goes_on_without_a_silent_origin_node_leaves_completion_records(
+def test_a_write_that_proceeds_without_a_silent_origin_node_leaves_completion_records(
     rival: str, wanted: object
 ) -> None:
     cluster = TaggedCluster()
@@ -339,7 +339,7 @@ def test_a_getdel_does_not_share_its_write_with_an_earlier_edit(edit: str, wante
     assert (rival, reply_of(cluster, origin_node)) == (wanted, None) and isinstance(reply_of(cluster, editor), int)
 
 
-def test_a_getdel_beside_a_late_removal_does_not_take_credit_for_its_value() -> None:
+def test_a_getdel_does_not_return_a_value_that_a_late_removal_took() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
     late = []

@@ -93,7 +93,9 @@ def change_settings(cluster: TaggedCluster) -> None:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("rival", ["before", "after", None])
 @pytest.mark.parametrize("event", [replace_second, join_many, restart_replicas, change_settings])
-def test_exactly_one_client_gets_the_value(event: Callable[[TaggedCluster], None], rival: str | None) -> None:
+def test_exactly_one_client_gets_a_popped_value_during_cluster_changes(
+    event: Callable[[TaggedCluster], None], rival: str | None
+) -> None:
     cluster = TaggedCluster()
     client = cut_off_with_prepare(cluster)
     assert rival != "before" or cluster.call(cluster.first, on_key("GETDEL @")) == b"job"
@@ -154,7 +156,7 @@ def test_a_restored_replica_does_not_deny_a_completion_record(is_told: bool) -> 
     assert (client.replies() or [reply_of(cluster, client)]) == [None]
 
 
-def test_without_a_majority_of_the_disks_the_error_has_the_data() -> None:
+def test_a_pop_that_lost_a_majority_of_disks_returns_its_data_in_the_error() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client, others = left_in_doubt(cluster, "GETDEL @"), replicas(cluster)[1:]

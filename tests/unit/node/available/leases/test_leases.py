@@ -101,7 +101,9 @@ def test_no_append_is_lost_while_the_first_replica_leaves(cluster: TaggedCluster
         ("SET b:{k} a", "RENAME b:{k} b:{k}to", b"OK"),
     ],
 )
-def test_two_coordinators_hand_out_a_value_once(cluster: TaggedCluster, creation: str, take: str, value: Any) -> None:
+def test_pops_at_two_coordinators_return_a_value_once(
+    cluster: TaggedCluster, creation: str, take: str, value: Any
+) -> None:
     disagree(cluster)
     for delay_ms in range(4):
         cluster.call(cluster.first, f"DEL b:{{k}}; {creation}")
@@ -109,7 +111,7 @@ def test_two_coordinators_hand_out_a_value_once(cluster: TaggedCluster, creation
 
 
 @pytest.mark.extended
-def test_a_move_holds_back_another_coordinator(cluster: TaggedCluster) -> None:
+def test_a_move_blocks_writes_at_another_coordinator(cluster: TaggedCluster) -> None:
     disagree(cluster)
     for delay_ms in range(0, 16, 2):
         cluster.call(cluster.first, "DEL b:{k}to; SET b:{k} a")
@@ -143,7 +145,7 @@ def test_a_slow_write_that_nothing_overtakes_is_acknowledged(cluster: TaggedClus
     assert slow.replies() == [1]
 
 
-def test_a_write_never_has_a_later_time_than_its_lease_has_announced(cluster: TaggedCluster) -> None:
+def test_a_writes_timestamp_is_never_later_than_its_lease_announced(cluster: TaggedCluster) -> None:
     session = send(cluster, cluster.first, "APPEND b:{k} b")
     cluster.world.run(1)
     cluster.ports[cluster.first].skew_ms += 2 * HOLD_MS
@@ -153,7 +155,7 @@ def test_a_write_never_has_a_later_time_than_its_lease_has_announced(cluster: Ta
     assert limits[0] < cluster.get(cluster.first, b"{k}").siblings[0].time <= limits[-1]
 
 
-def test_a_lease_replaces_the_read(cluster: TaggedCluster) -> None:
+def test_acquiring_a_lease_makes_a_separate_read_unnecessary(cluster: TaggedCluster) -> None:
     cluster.call(cluster.first, "SET b:{k} a; wait 10")
     cluster.sent.clear()
     assert cluster.call(cluster.first, "APPEND b:{k} b; wait 10; EXPIRE b:{k} 100") == 1

@@ -65,7 +65,7 @@ def test_a_move_with_w_1_is_acknowledged_only_with_a_majority(take: str) -> None
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("creation", "take", "value"), TAKES)
-def test_regions_hand_out_a_value_once(creation: str, take: str, value: Any) -> None:
+def test_pops_in_different_regions_return_a_value_once(creation: str, take: str, value: Any) -> None:
     cluster = Regions()
     for delays_ms in ((0, 0, 0), (30, 0, 100), (200, 200, 0), (100, 0, 0)):
         cluster.call(1, on_key(f"DEL @ @to; {creation}; wait 500; PING"))
@@ -106,7 +106,7 @@ def test_the_first_region_pops_without_the_others() -> None:
 
 
 @pytest.mark.extended
-def test_a_pop_that_the_first_region_has_not_stored_waits_for_it() -> None:
+def test_a_pop_waits_until_the_first_region_has_stored_it() -> None:
     cluster = Regions()
     cluster.call(2, on_key("SET @ a; wait 500; PING"))
     cluster.world.at(190, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])
@@ -136,7 +136,7 @@ def test_busy_workers_in_all_regions_get_each_job_once_and_hold_up_no_producer()
     assert len(set(found)) == len(found) and all(jobs.values())
 
 
-def test_a_region_requests_only_one_lease() -> None:
+def test_a_pop_from_another_region_requests_only_one_lease() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("SET @ a; wait 10; PING"))
     cluster.sent.clear()
@@ -265,7 +265,7 @@ def test_the_second_round_of_a_put_does_not_bring_back_a_popped_value(conflicts:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize(("third", "wanted"), [("SET @ new", [b"new"]), ("DEL @", []), ("SUNIONSTORE @ @set", [])])
-def test_a_moved_put_does_not_return_if_a_third_write_has_replaced_it(
+def test_a_moved_value_does_not_return_if_a_third_write_has_replaced_it(
     conflicts: str, third: str, wanted: list[bytes]
 ) -> None:
     """The third write comes between the steps of the move, which then has nothing to remove."""

@@ -12,7 +12,7 @@ from tests.unit.element_changes import add, assert_equal_copies, held, increment
 from tests.unit.small_cluster import SmallCluster
 
 
-def test_every_client_gets_a_different_number() -> None:
+def test_concurrent_increments_each_return_a_different_number() -> None:
     cluster = SmallCluster()
     assert sorted(increment_through(cluster, *[1, 2, 3] * 20)) == list(range(1, 61))
     assert cluster.counter("cell_writes_in_two_rounds") == 0
@@ -20,7 +20,7 @@ def test_every_client_gets_a_different_number() -> None:
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_another_replica_takes_over(nodes: int) -> None:
+def test_another_replica_coordinates_increments_when_the_first_one_fails(nodes: int) -> None:
     cluster = SmallCluster(size=nodes)
     first, *others = cluster.preference_list(b"k")[0]
     assert increment_through(cluster, *others) in ([1, 2], [2, 1])

@@ -44,7 +44,7 @@ def test_the_forwarding_replica_replies_when_two_replicas_have_the_write():
 
 
 @pytest.mark.parametrize("how", [{"w": 3}, {"durability": "fsync"}])
-def test_no_result_is_sent_early_if_it_needs_more(how: dict):
+def test_no_result_is_sent_early_if_the_write_needs_more_than_two_replicas(how: dict):
     cluster, (_, second, _) = cluster_with_hash(**how)
     assert client(cluster, second).call("HSET", "b:k", "new", 1) == 1
     assert (count(cluster, EarlyResult), count(cluster, ForwardReply)) == (0, 1)
@@ -70,7 +70,7 @@ def hide_a_write(cluster: SmallCluster, first: int, holder: int) -> None:
     cluster.sent.clear()
 
 
-def test_a_forwarding_replica_that_knows_more_waits_for_the_second_round():
+def test_a_forwarding_replica_with_newer_data_waits_for_the_second_round():
     cluster, (first, second, _) = cluster_with_hash()
     hide_a_write(cluster, first, second)
     assert client(cluster, second).call("HSET", "b:k", "hidden", "replaced") == 0
@@ -78,7 +78,7 @@ def test_a_forwarding_replica_that_knows_more_waits_for_the_second_round():
 
 
 @pytest.mark.parametrize("is_heard", [True, False])
-def test_no_second_round_follows_a_result_that_the_client_may_have(is_heard: bool):
+def test_no_second_round_runs_once_the_client_may_have_the_result(is_heard: bool):
     cluster, (first, second, third) = cluster_with_hash()
     hide_a_write(cluster, first, third)
     cluster.delay_ms[second] = 3

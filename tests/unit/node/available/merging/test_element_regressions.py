@@ -35,7 +35,7 @@ def write_side_by_side(cluster: SmallCluster, node: int, *requests: tuple[Change
     return results
 
 
-def test_a_second_round_keeps_what_its_coordinator_had_counted() -> None:
+def test_a_second_round_keeps_the_increments_of_its_coordinator() -> None:
     """The first round has replaced the coordinator's own sum, which all nodes then consider replaced."""
     cluster = SmallCluster()
     for _ in range(5):

@@ -129,7 +129,7 @@ def test_an_emptied_collection_is_deleted_and_leaves_a_tombstone() -> None:
     assert_equal_copies(cluster)
 
 
-def test_the_ttl_that_a_bucket_gives_counts_from_the_last_write() -> None:
+def test_a_buckets_ttl_counts_from_the_last_element_write() -> None:
     cluster = SmallCluster()
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"ttl": 10}, reply))
     cluster.world.run(2_000)
@@ -209,7 +209,7 @@ def test_both_sides_of_a_partition_count_and_add() -> None:
     assert set(held(cluster, 4)) == expected | {b"both"}, "an add wins over a remove that has not seen it"
 
 
-def test_many_writes_of_one_key_are_done_together() -> None:
+def test_many_writes_to_one_key_are_batched() -> None:
     cluster = SmallCluster()
     sent = len(cluster.sent)
     results: list[Any] = []
@@ -266,7 +266,7 @@ def test_only_one_of_two_writers_is_told_that_it_made_the_change(
 
 
 @pytest.mark.extended
-def test_an_unpaged_collection_has_a_limit_and_shrinks_above_it() -> None:
+def test_an_unpaged_collection_has_a_size_limit_and_can_shrink_while_above_it() -> None:
     cluster = SmallCluster(size=1, options=NodeOptions(page_fanout=0))
     value = bytes(ELEMENTS_BYTES_MAX // 8)
     fields = [field(b"%d" % number, value) for number in range(8)]
@@ -296,7 +296,7 @@ def test_many_small_writes_in_one_batch_reach_the_limit() -> None:
     assert write.apply((add(b"another"),)) == [ADDED]
 
 
-def test_a_write_may_change_the_type_for_later_writes() -> None:
+def test_a_write_in_a_batch_may_change_the_keys_type_for_later_writes() -> None:
     write = ElementWrite(None, actor=1 << 48, time=1, now_ms=1)
     write.apply((add(b"a"), add(b"b")))
     with pytest.raises(WrongType):

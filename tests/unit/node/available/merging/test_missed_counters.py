@@ -55,7 +55,9 @@ def settle(cluster: MembershipCluster) -> None:
 @pytest.mark.sample(1)
 @pytest.mark.sources
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_the_put_and_later_commands_take_short_steps(conflicts: Conflicts, pages_per_turn: Longest):
+def test_a_put_over_missed_counters_and_later_commands_yield_the_event_loop(
+    conflicts: Conflicts, pages_per_turn: Longest
+):
     cluster, first, _, third = missed(conflicts)
     counts = pages_per_turn(cluster)
     assert isinstance(coordinated(cluster, third, SET), PutResult)
@@ -66,7 +68,7 @@ def test_the_put_and_later_commands_take_short_steps(conflicts: Conflicts, pages
 
 @pytest.mark.slow
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_increments_on_the_other_side_of_a_partition_add_only_themselves(conflicts: Conflicts):
+def test_increments_on_the_other_side_of_a_partition_do_not_revive_reset_counts(conflicts: Conflicts):
     cluster, _, second, third = missed(conflicts)
     part(cluster, second)
     count(cluster, second, range(100, 400), 3)
@@ -80,7 +82,7 @@ def test_increments_on_the_other_side_of_a_partition_add_only_themselves(conflic
 @pytest.mark.sample(1)
 @pytest.mark.sources
 @pytest.mark.parametrize("continued", [1, 300])
-def test_increments_that_arrive_between_the_rounds_add_only_themselves(continued: int, pages_per_turn: Longest):
+def test_increments_between_the_rounds_of_a_put_do_not_revive_reset_counts(continued: int, pages_per_turn: Longest):
     cluster, _, second, third = missed()
     part(cluster, second)
     count(cluster, second, range(continued), 3)
@@ -105,7 +107,7 @@ def test_increments_that_arrive_between_the_rounds_add_only_themselves(continued
     assert [do(cluster, second, one) for one in ("ZCARD", "ZCOUNT 3 3")] == [continued, continued]
 
 
-def test_the_different_trees_of_two_replicas_both_become_resets():
+def test_a_put_resets_the_differing_counter_trees_of_two_replicas():
     cluster, first, second, third = missed(size=3)
     cluster.cut(first, second)
     for node in (first, second):
@@ -119,7 +121,7 @@ def test_the_different_trees_of_two_replicas_both_become_resets():
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("assigned", [False, True])
-def test_without_the_pages_the_outcome_is_unknown_and_only_a_new_write_resets(assigned: bool):
+def test_a_put_that_cannot_fetch_counter_pages_has_an_unknown_outcome_and_resets_nothing(assigned: bool):
     cluster, first, _, third = missed()
     if assigned:
         do(cluster, first, "ZADD 1 plain")
@@ -156,7 +158,7 @@ def test_a_fallback_resets_the_counters_that_another_fallback_holds():
 
 
 @pytest.mark.sources
-def test_a_key_with_too_many_trees_refuses_resets_and_changes_nothing(monkeypatch: pytest.MonkeyPatch):
+def test_a_key_with_too_many_reset_trees_refuses_resets_and_changes_nothing(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(reset_trees, "MANY_TREES", 2)
     monkeypatch.setattr(reset_trees, "TREES_MAX", 4)
     cluster = cluster_of("siblings", fanout=4)

@@ -21,7 +21,7 @@ def read_context(cluster: RedisCluster, commands: str) -> str:
 
 
 @each_hash
-def test_the_write_is_refused_if_a_counter_has_grown_since_the_read(commands: str) -> None:
+def test_a_write_with_a_partial_context_is_refused_if_a_counter_has_grown_since_the_read(commands: str) -> None:
     cluster = RedisCluster()
     context = read_context(cluster, commands)
     assert isinstance(cluster.call(cluster.first, f"HINCRBY b:k a 3; KV.DEL b:k CTX {context}"), Exception)
@@ -29,7 +29,7 @@ def test_the_write_is_refused_if_a_counter_has_grown_since_the_read(commands: st
     assert cluster.call(cluster.first, f"KV.DEL b:k CTX {cluster.context()}; EXISTS b:k") == 0
 
 
-def test_the_write_is_also_refused_if_the_collection_has_shrunk() -> None:
+def test_a_write_with_a_partial_context_is_refused_if_the_collection_has_shrunk() -> None:
     cluster = RedisCluster()
     context = read_context(cluster, HASHES["large"])
     cluster.call(cluster.first, "HDEL b:k " + " ".join(f"f{number}" for number in range(50)))
@@ -39,7 +39,9 @@ def test_the_write_is_also_refused_if_the_collection_has_shrunk() -> None:
 @pytest.mark.sample(1)
 @each_hash
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_an_increment_on_the_other_side_of_a_partition_adds_only_itself(commands: str, conflicts: str) -> None:
+def test_an_increment_on_the_other_side_of_a_partition_does_not_revive_reset_counts(
+    commands: str, conflicts: str
+) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     cluster.on_both_sides(f"KV.DEL b:k CTX {read_context(cluster, commands)}", "HINCRBY b:k a 3")
     assert cluster.call(cluster.second, "HGETALL b:k") == [b"a", b"3"]
@@ -59,7 +61,7 @@ def test_a_coordinator_that_has_missed_increments_fetches_their_total(commands: 
 
 
 @each_hash
-def test_a_coordinator_that_cannot_fetch_the_total_refuses(commands: str) -> None:
+def test_a_coordinator_that_cannot_fetch_the_counter_total_refuses_the_write(commands: str) -> None:
     cluster = RedisCluster()
     cluster.part(cluster.second, cluster.fallback)
     context = read_context(cluster, commands)
@@ -80,7 +82,9 @@ def stored(cluster: RedisCluster) -> list[object]:
 @each_hash
 @pytest.mark.parametrize(("conflicts", "write"), [("siblings", "KV.PUT b:k text"), ("lww", "KV.DEL b:k")])
 @pytest.mark.parametrize("cause", ["grown", "cut off"])
-def test_a_refusal_changes_nothing_and_a_new_read_helps(commands: str, conflicts: str, write: str, cause: str) -> None:
+def test_a_refused_context_changes_nothing_and_a_fresh_context_works(
+    commands: str, conflicts: str, write: str, cause: str
+) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     if cause == "cut off":
         cluster.part(cluster.second, cluster.fallback)
@@ -107,7 +111,7 @@ def test_a_coordinator_that_is_cut_off_accepts_the_context_of_its_own_read(comma
 
 
 @each_hash
-def test_subtracting_what_was_read_keeps_the_increments_since(commands: str) -> None:
+def test_subtracting_the_value_that_was_read_keeps_later_increments(commands: str) -> None:
     cluster = RedisCluster()
     context = read_context(cluster, commands)
     assert "HINCRBY" in str(cluster.call(cluster.first, f"HINCRBY b:k a 3; KV.DEL b:k CTX {context}"))

@@ -25,7 +25,7 @@ def sent(cluster: SmallCluster, kind: type) -> int:
     return sum(type(message) is kind for _, _, message in cluster.sent)
 
 
-def test_only_the_new_member_is_sent() -> None:
+def test_adding_a_member_replicates_only_the_new_member() -> None:
     cluster = large_set()
     for number in range(5):
         assert change(cluster, 1 + number % 3, add(b"new %d" % number)) == [2]
@@ -35,7 +35,7 @@ def test_only_the_new_member_is_sent() -> None:
     assert_equal_copies(cluster)
 
 
-def test_replicas_that_hold_another_record_get_the_whole_one() -> None:
+def test_a_replica_with_a_different_record_receives_the_whole_record() -> None:
     """The write counts only then. The replicas refuse the edits, and answer the whole record with their other
     values."""
     cluster = large_set()
@@ -52,7 +52,7 @@ def test_replicas_that_hold_another_record_get_the_whole_one() -> None:
     assert_equal_copies(cluster)
 
 
-def test_edits_that_do_not_produce_the_record_are_refused() -> None:
+def test_edits_that_do_not_produce_the_expected_record_are_refused() -> None:
     cluster = large_set()
     change(cluster, 1, Change(ASSIGN, HASH + b"f", b"v"), key=b"other")
     change(cluster, 1, add(b"new"))

@@ -24,7 +24,7 @@ def total_of(replies: list[Any]) -> int:
 @pytest.mark.slow
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("drain", DRAINS)
-def test_regions_return_an_increment_once(conflicts: str, drain: str) -> None:
+def test_counter_resets_in_different_regions_return_each_increment_once(conflicts: str, drain: str) -> None:
     cluster = Regions(f"conflicts={conflicts}")
     for counter, delays_ms in enumerate(((0, 0, 0), (30, 0, 100), (200, 200, 0), (100, 0, 0)), 1):
         cluster.call(counter, on_key("INCRBY @ 50; wait 500; PING"))
@@ -35,9 +35,7 @@ def test_regions_return_an_increment_once(conflicts: str, drain: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("rival", ["GETDEL @", "RENAME @ @to"])
 @pytest.mark.parametrize(("drainer", "other"), [(1, 2), (2, 1), (2, 3), (3, 2)])
-def test_a_read_and_reset_excludes_other_commands_that_take_the_increments(
-    rival: str, drainer: int, other: int
-) -> None:
+def test_a_read_and_reset_excludes_other_commands_that_consume_increments(rival: str, drainer: int, other: int) -> None:
     cluster = Regions()
     for drain_ms, rival_ms in ((0, 0), (0, 30), (30, 0), (150, 0)):
         cluster.call(1, on_key("DEL @ @to; INCRBY @ 50; wait 500; PING"))
@@ -69,7 +67,7 @@ def test_busy_readers_in_all_regions_count_exactly_and_hold_up_no_increment(conf
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww r=1 w=1"])
 @pytest.mark.parametrize("drain", DRAINS)
-def test_only_the_side_with_a_majority_resets(properties: str, drain: str) -> None:
+def test_only_the_side_with_a_majority_can_read_and_reset_a_counter(properties: str, drain: str) -> None:
     cluster = TaggedCluster(properties)
     cluster.call(cluster.first, on_key("INCRBY @ 50; wait 10; PING"))
     cluster.part(cluster.first, cluster.fallback)
@@ -108,7 +106,7 @@ def test_a_region_that_is_cut_off_refuses_a_read_and_reset_and_accepts_a_set() -
 
 
 @pytest.mark.parametrize(("creation", "old"), NO_INCREMENTS)
-def test_without_increments_a_minority_exchanges_the_value(creation: str, old: bytes | None) -> None:
+def test_a_minority_can_run_getset_on_a_value_without_increments(creation: str, old: bytes | None) -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key(f"{creation}; wait 10; PING"))
     cluster.part(cluster.first, cluster.fallback)

@@ -52,7 +52,7 @@ def test_a_waiting_write_does_not_begin_after_a_pause_beyond_its_time_limit() ->
 
 
 @pytest.mark.parametrize("gap_ms", range(1, 5))
-def test_what_was_written_before_counts_although_others_write_meanwhile(gap_ms: int) -> None:
+def test_a_queued_write_sees_earlier_writes_even_while_others_keep_writing(gap_ms: int) -> None:
     """Node 1 has missed that the lock was taken and the job done. While it writes, another node writes too."""
     cluster = SmallCluster()
     change(cluster, 1, field(b"job", b"open"))
@@ -70,7 +70,7 @@ def test_what_was_written_before_counts_although_others_write_meanwhile(gap_ms: 
     assert held(cluster) == {b"lock": b"theirs", b"other": b""}
 
 
-def test_a_write_that_fails_by_a_bug_does_not_hold_up_the_others() -> None:
+def test_a_write_that_raises_an_exception_does_not_block_the_others() -> None:
     """A reply that cannot be given, and a change that no client sends."""
     cluster = SmallCluster()
 
@@ -89,7 +89,7 @@ def test_a_write_that_fails_by_a_bug_does_not_hold_up_the_others() -> None:
 
 
 @pytest.mark.parametrize("w", [1, 2, 3])
-def test_no_change_is_reported_only_if_w_nodes_hold_the_value(w: int) -> None:
+def test_a_write_is_reported_as_unchanged_only_if_w_nodes_hold_the_value(w: int) -> None:
     """The first addition was stored on only one node, and its client retries. The reply must be durable."""
     cluster = SmallCluster()
     change(cluster, 1, add(b"n"))
@@ -103,7 +103,7 @@ def test_no_change_is_reported_only_if_w_nodes_hold_the_value(w: int) -> None:
     assert bodies.count(bodies[0]) >= w
 
 
-def test_a_clock_that_is_ahead_does_not_make_an_earlier_value_a_later_one() -> None:
+def test_a_fast_clock_does_not_reorder_an_earlier_value_after_a_later_one() -> None:
     cluster = SmallCluster()
     change(cluster, 1, field(b"other", b""))
     cluster.ports[2].skew_ms = 500

@@ -36,7 +36,7 @@ def serving(cluster: SmallCluster) -> list[int]:
 
 
 @pytest.mark.parametrize("skew_ms", [HOUR_MS, -HOUR_MS])
-def test_locks_keep_their_holders_while_one_clock_is_wrong(skew_ms: int) -> None:
+def test_locks_keep_their_holders_while_one_nodes_clock_is_wrong(skew_ms: int) -> None:
     cluster = started()
     assert all(take_locks(cluster, 1))
     cluster.ports[3].skew_ms = skew_ms
@@ -54,7 +54,7 @@ def test_locks_keep_their_holders_while_one_clock_is_wrong(skew_ms: int) -> None
 
 
 @pytest.mark.parametrize("away", [[1], [1, 2]])
-def test_a_wrong_clock_stays_wrong_while_peers_restart(away: list[int]) -> None:
+def test_a_wrong_clock_stays_flagged_while_peers_restart(away: list[int]) -> None:
     cluster = started()
     cluster.ports[3].skew_ms = HOUR_MS
     cluster.world.run(300)
@@ -87,7 +87,9 @@ def test_a_node_that_starts_with_a_wrong_clock_stops_when_it_has_met_its_peers()
         ([0, 0, HOUR_MS, HOUR_MS], 4),
     ],
 )
-def test_all_serve_unless_a_majority_shows_which_clock_is_wrong(skews_ms: list[int], reporting: int) -> None:
+def test_all_nodes_keep_serving_unless_a_majority_agrees_which_clock_is_wrong(
+    skews_ms: list[int], reporting: int
+) -> None:
     cluster = started(len(skews_ms))
     for number, skew_ms in enumerate(skews_ms, start=1):
         cluster.ports[number].skew_ms = skew_ms

@@ -74,7 +74,7 @@ def test_no_peer_counts_as_unhealthy_for_being_distant(
     assert detector.silent == {}
 
 
-def test_clear_differences_of_distance_alone_decide_the_order() -> None:
+def test_only_clear_differences_in_distance_change_the_order_of_peers() -> None:
     assert detector_at({2: 0.1, 3: 0.5, 4: 2.0}).farther == {}, "a fraction of a millisecond, or one or two"
     assert detector_at({2: 40.0, 3: 79.0}).farther == {}, "less than twice as far"
     assert detector_at(FAR_AWAY).farther == {4: 1, 5: 1, 6: 1, 7: 2, 8: 2, 9: 2}
@@ -91,7 +91,7 @@ def test_load_does_not_make_a_near_peer_seem_distant() -> None:
         assert detector.farther == {}
 
 
-def test_a_path_that_becomes_shorter_is_noticed_at_once_and_one_that_becomes_longer_after_a_while() -> None:
+def test_a_shorter_round_trip_is_noticed_immediately_and_a_longer_one_after_a_while() -> None:
     detector = detector_at({2: 0.5, 3: 0.5, 4: 0.5, 5: 80.0})
     longer = {2: 0.5, 3: 0.5, 4: SLOW_MS + 50, 5: 0.5}
     answer(detector, longer)
@@ -153,13 +153,13 @@ def test_a_slow_peer_is_asked_before_peers_whose_distance_exceeds_its_delay() ->
         ([2, 4, 5, 6, 7, 8, 9], [2, 4, 5, 6, 7, 8, 9]),
     ],
 )
-def test_the_near_peers_show_whether_this_node_hears_anything(silent: list[int], judged: list[int]) -> None:
+def test_a_node_detects_its_own_isolation_from_its_near_peers(silent: list[int], judged: list[int]) -> None:
     detector = detector_at(FAR_AWAY)
     quiet_ms = {peer: 1.25 * FAR_AWAY[peer] + SILENT_MS for peer in silent}
     assert detector.judge_silence(quiet_ms, 1_000.0) == judged
 
 
-def test_a_single_near_peer_says_nothing_about_this_node_and_is_judged_with_all_others() -> None:
+def test_a_single_near_peer_is_not_enough_to_detect_this_nodes_isolation() -> None:
     detector = detector_at({2: 0.3, 3: 80.0, 4: 300.0})
     assert detector.judge_silence({2: 30.0}, 1_000.0) == [2]
 
@@ -229,7 +229,7 @@ def test_distant_peers_are_probed_without_traffic() -> None:
 
 
 @pytest.mark.extended
-def test_a_bucket_can_be_changed_at_that_distance() -> None:
+def test_a_bucket_can_be_changed_in_a_cluster_with_distant_members() -> None:
     cluster = far_apart()
     replies: list[Admin | Failure] = []
     cluster.nodes[6].set_bucket(b"b", {"n": "3", "w": "3"}, replies.append)
@@ -239,7 +239,7 @@ def test_a_bucket_can_be_changed_at_that_distance() -> None:
     assert result.document["w"] == 3, "it does not just say what the bucket becomes"
 
 
-def test_the_status_has_reports_of_all_members() -> None:
+def test_status_includes_the_reports_of_distant_members() -> None:
     cluster = far_apart()
     for number in cluster.nodes:
         result = cluster.call(cluster.nodes[number].status)
@@ -258,7 +258,7 @@ def test_all_nodes_forward_a_put_to_the_same_replica_wherever_they_are() -> None
     assert len(proposers) == 1
 
 
-def test_changes_of_a_key_still_go_through_one_replica() -> None:
+def test_changes_of_a_key_go_through_one_replica_even_if_it_is_distant() -> None:
     """Otherwise two clients could get the same number."""
     first = SmallCluster().preference_list(b"k")[0][0]
     cluster = far_apart({1: "eu", 2: "eu", 3: "eu"} | {first: "us"})
@@ -304,7 +304,7 @@ def test_the_first_write_of_a_distant_group_ends_within_the_time_limit() -> None
 
 
 @pytest.mark.slow
-def test_the_second_phase_of_a_write_without_conflicts_is_not_measured_from_the_first() -> None:
+def test_the_second_phase_of_a_conflicts_none_write_is_timed_separately() -> None:
     places = {number: "ap" if number % 2 else "eu" for number in range(1, 7)}
     together = BucketProperties(conflicts="none", strict=True, regions="ap,eu")
     cluster = SmallCluster(6, defaults=together, regions=("ap", "eu"), places=places)
@@ -353,7 +353,7 @@ def late_read(places: dict[int, str], late: int) -> tuple[SmallCluster, float]:
         ({1: "us", 2: "eu", 3: "ap"}, 1.25 * 150),
     ],
 )
-def test_a_read_asks_one_more_replica_when_it_may_help(places: dict[int, str], after_ms: float) -> None:
+def test_a_read_asks_one_more_replica_when_that_may_be_faster(places: dict[int, str], after_ms: float) -> None:
     """The extra read is sent after the expected times of both replicas have passed, or when the first is overdue."""
     cluster, began_ms = late_read(places, late=2)
     first = reads_asked(cluster, 1)

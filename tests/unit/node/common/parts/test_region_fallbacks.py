@@ -12,7 +12,7 @@ US, AP = (2, 5, 8), (3, 6, 9)
 
 
 @pytest.mark.extended
-def test_what_was_deleted_while_a_bucket_moved_does_not_return() -> None:
+def test_keys_deleted_while_a_bucket_moved_do_not_return() -> None:
     cluster = MembershipCluster(9, regions=["eu", "us", "ap"])
     set_bucket(cluster, b"b", regions="ap")
     cluster.until_steady()

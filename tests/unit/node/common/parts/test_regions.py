@@ -44,7 +44,7 @@ def same_everywhere(nodes: SmallCluster, key: bytes) -> bool:
     return None not in bodies and len(set(bodies)) == 1
 
 
-def test_each_region_keeps_all_copies() -> None:
+def test_each_region_keeps_n_copies() -> None:
     nodes = cluster()
     for name, region in zip(NAMES, (EU, US, AP), strict=True):
         placements = JointPlacements(nodes.ring, name)
@@ -144,7 +144,7 @@ def test_a_failed_write_names_the_region_that_it_needs() -> None:
     assert "stored in us" in refused.message and refused.missing
 
 
-def test_a_bucket_names_its_regions() -> None:
+def test_a_bucket_is_stored_only_in_the_regions_that_it_names() -> None:
     nodes = cluster(defaults=BucketProperties(regions="us,ap"))
     assert isinstance(nodes.put(EU[0], b"key", b"value"), PutResult)
     nodes.world.run(10)
@@ -192,7 +192,7 @@ def test_hints_from_another_region_make_no_read_uncertain() -> None:
 
 
 @pytest.mark.extended
-def test_a_majority_of_several_regions_decides_where_a_bucket_without_conflicts_names_them() -> None:
+def test_a_conflicts_none_bucket_that_names_several_regions_decides_by_their_majority() -> None:
     nodes = cluster(defaults=BucketProperties(conflicts="none", strict=True, regions="eu,us,ap"))
     assert isinstance(nodes.put(US[0], b"key", b"value"), PutResult)
     assert len(all_replicas(nodes, b"key")) >= 5
@@ -221,7 +221,7 @@ def test_a_region_with_a_single_node_left_is_sent_everything_again() -> None:
 
 
 @pytest.mark.extended
-def test_where_reports_the_copies_in_all_regions() -> None:
+def test_the_where_command_reports_the_copies_in_all_regions() -> None:
     nodes = cluster()
     nodes.put(EU[0], b"key", b"value")
     nodes.world.run(10)

@@ -47,7 +47,7 @@ def test_the_first_silent_peer_is_cleared_when_the_others_fall_silent_too() -> N
     assert silence.peers == {}
 
 
-def test_a_peer_that_answers_again_is_avoided_for_as_long_as_its_silence_lasted_up_to_a_limit() -> None:
+def test_a_peer_that_was_silent_is_avoided_for_as_long_again_up_to_a_limit() -> None:
     silence = Silence()
     silence.judge({2: 60.0}, {}, 4, 1_000.0)
     silence.judge({}, {}, 4, 1_059.0)
@@ -59,7 +59,7 @@ def test_a_peer_that_answers_again_is_avoided_for_as_long_as_its_silence_lasted_
     assert silence.peers == {}
 
 
-def test_a_peer_that_works_only_briefly_every_100_ms_is_not_trusted_at_each_sign_of_life() -> None:
+def test_a_peer_that_responds_only_briefly_every_100_ms_stays_avoided() -> None:
     silence = Silence()
     trusted = 0
     for now_ms in range(1_000, 3_000, 10):
@@ -69,7 +69,7 @@ def test_a_peer_that_works_only_briefly_every_100_ms_is_not_trusted_at_each_sign
     assert trusted == 2, "until it is known for the first time"
 
 
-def test_a_lost_connection_ends_the_silence() -> None:
+def test_a_lost_connection_clears_a_peers_silent_state() -> None:
     detector = FailureDetector()
     for peer in (2, 3):
         detector.on_connected(peer, 0.0)
@@ -142,7 +142,7 @@ def test_reads_avoid_a_peer_that_fell_silent_and_those_in_flight_ask_another() -
     assert cluster.counter("reads_retried") == 0
 
 
-def test_without_tokens_reads_in_flight_wait() -> None:
+def test_reads_in_flight_to_a_silent_peer_wait_if_the_retry_budget_is_empty() -> None:
     """Extra reads count against the hedging budget, even when silence causes them."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
@@ -194,7 +194,7 @@ def test_writes_still_go_to_a_silent_replica_and_leave_no_hint() -> None:
     assert cluster.counter("writes_to_fallbacks") == 0
 
 
-def test_a_pause_of_30_ms_costs_a_few_reads_a_detour_and_is_forgotten_soon() -> None:
+def test_a_30_ms_pause_reroutes_a_few_reads_and_is_soon_forgotten() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     cluster.world.run(1_000)

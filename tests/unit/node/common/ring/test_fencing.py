@@ -126,7 +126,7 @@ def test_a_replica_with_an_old_ring_adopts_the_new_one_before_it_answers() -> No
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("where", ["write", "sync"])
-def test_a_disk_that_fails_at_the_ledger_fences_the_node(where: str) -> None:
+def test_a_disk_failure_while_storing_a_vote_fences_the_node(where: str) -> None:
     cluster = behind()
     engine = cluster.engines[LAGGARD]
     if where == "write":

@@ -186,7 +186,7 @@ def test_a_member_votes_again_although_answers_are_slower_than_its_requests() ->
     cluster.run_until(lambda: memory(cluster) is Memory.RECOVERED, "all can")
 
 
-def test_founding_takes_a_constant_number_of_questions_for_each_pair() -> None:
+def test_founding_a_cluster_takes_a_constant_number_of_requests_per_pair_of_nodes() -> None:
     questions = Counter()
 
     class CountingCluster(SmallCluster):

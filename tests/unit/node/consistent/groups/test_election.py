@@ -22,7 +22,7 @@ def write_for(cluster, duration_ms, nodes=GROUP):
     return cluster.counter("group_takeovers") - before
 
 
-def test_a_busy_leader_stays():
+def test_a_busy_leader_is_not_replaced():
     cluster = GroupCluster()
     cluster.drops = lambda sender, target, message: isinstance(message, ForwardReply)
     cluster.nodes[1].groups.groups[GROUP].leader.answers_early = False
@@ -31,7 +31,7 @@ def test_a_busy_leader_stays():
     assert cluster.client(2).call("INCR", "b:x") == 1
 
 
-def test_an_overloaded_leader_may_pause_for_longer():
+def test_an_overloaded_leader_gets_a_longer_timeout_before_a_takeover():
     cluster = GroupCluster()
     cluster.client(2).call("INCR", "b:x")
     for _ in range(50):
@@ -60,7 +60,7 @@ def test_a_node_that_keeps_stalling_loses_the_lead_once():
     assert takeovers <= 2 and cluster.leaders() != [1], "both healthy voters may have tried at the same moment"
 
 
-def test_a_request_for_help_from_before_a_takeover_deposes_nobody():
+def test_a_takeover_request_from_an_earlier_term_does_not_depose_the_leader():
     """A stalled node may learn the new term from the third voter before it reads the new leader's old messages."""
     cluster = GroupCluster()
     old_term = cluster.nodes[2].groups.groups[GROUP].tail.promised
@@ -120,11 +120,11 @@ def test_nodes_that_stop_together_hand_over_once():
 
 
 @pytest.mark.sources
-def test_each_scenario_notices_its_bug():
+def test_each_election_scenario_catches_its_planted_bug():
     with caught("a-late-reply-causes-a-takeover"):
-        test_a_busy_leader_stays()
+        test_a_busy_leader_is_not_replaced()
     with caught("load-is-taken-for-silence"):
-        test_an_overloaded_leader_may_pause_for_longer()
+        test_an_overloaded_leader_gets_a_longer_timeout_before_a_takeover()
     with caught("a-stalling-voter-takes-the-lead"):
         test_the_first_voter_takes_the_lead_back_only_after_its_stalls_have_ended()
     with caught("a-deposed-leader-does-not-back-off"):

@@ -26,7 +26,7 @@ from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
 from tests.unit.transaction_cluster import TRANSFER
 
 
-def test_a_transaction_takes_one_round():
+def test_a_transaction_commits_in_one_round_trip():
     cluster = GroupCluster()
     assert cluster.client(1).multi(TRANSFER) == [-3, 3]
     assert (cluster.count(Accept), cluster.count(Accepted), len(cluster.sent)) == (1, 1, 2)
@@ -40,7 +40,7 @@ def test_transactions_commit_in_a_bucket_that_was_deleted_before():
     assert client.multi(TRANSFER) == [-2, 3]
 
 
-def test_transactions_that_wait_for_one_key_share_a_commit():
+def test_transactions_that_wait_for_the_same_key_share_a_commit():
     cluster = GroupCluster()
     cluster.run_here(2)
     clients = [cluster.client(2) for _ in range(9)]
@@ -94,7 +94,7 @@ def test_a_listing_does_not_wait_for_a_leader_behind_a_cut_link(former):
     assert cluster.leaders() == [3]
 
 
-def test_a_voter_without_other_voters_keeps_no_reader_waiting():
+def test_a_read_fails_promptly_at_a_voter_that_reaches_no_other_voter():
     cluster, outcomes = with_an_entry_at_node_2(1), []
     cluster.isolate(2)
     cluster.nodes[2].storage.tails.when_applied(b"b", outcomes.append)
@@ -263,7 +263,7 @@ def test_a_voter_that_cannot_store_an_entry_does_not_count_as_having_applied_it(
     assert cluster.client(3).call("GET", "b:new") == b"1"
 
 
-def test_a_voter_that_lacks_its_tail_counts_in_no_read():
+def test_a_voter_that_lacks_its_log_tail_does_not_count_towards_a_read_quorum():
     cluster = GroupCluster()
     cluster.cut(2, 3)
     cluster.drops = lambda sender, target, message: target == 3 and isinstance(message, Accept)
@@ -277,7 +277,7 @@ def test_a_voter_that_lacks_its_tail_counts_in_no_read():
         assert cluster.client(3).call("GET", "b:x") != b"0"
 
 
-def test_an_orphan_of_an_abandoned_group_is_not_acknowledged():
+def test_an_orphaned_entry_of_an_abandoned_group_is_not_acknowledged():
     cluster = GroupCluster(4, options=NodeOptions(request_timeout_ms=5_000))
     voters, view = (2, 3, 4), cluster.nodes[1].view
     keys = [b"k%d" % number for number in range(200)]
@@ -298,7 +298,7 @@ def test_an_orphan_of_an_abandoned_group_is_not_acknowledged():
 
 
 @pytest.mark.parametrize("is_sent", [False, True])
-def test_a_deposed_leader_learns_the_fate_of_entries_that_it_has_skipped(is_sent):
+def test_a_deposed_leader_learns_the_outcome_of_entries_that_it_skipped(is_sent):
     cluster = GroupCluster(options=NodeOptions(request_timeout_ms=5_000))
     cluster.drops = lambda sender, target, message: target == 1 or (sender == 1 and not is_sent)
     client = cluster.client(1)
@@ -312,7 +312,7 @@ def test_a_deposed_leader_learns_the_fate_of_entries_that_it_has_skipped(is_sent
     assert client.reply() == 1 and cluster.values_at(2) == [b"1", b"1"]
 
 
-def test_an_orphan_in_a_deleted_bucket_is_not_acknowledged():
+def test_an_orphaned_entry_in_a_deleted_bucket_is_not_acknowledged():
     cluster = GroupCluster()
     cluster.drops = lambda sender, target, message: target == 1
     cluster.nodes[2].delete_buckets([b"b"], lambda reply: None, 0)
@@ -324,7 +324,7 @@ def test_an_orphan_in_a_deleted_bucket_is_not_acknowledged():
     assert (client.reply() == b"OK") == (cluster.client(2).call("GET", "b:late") == b"1")
 
 
-def test_a_voter_follows_a_group_that_it_had_abandoned():
+def test_a_voter_can_rejoin_a_group_that_it_had_abandoned():
     cluster = GroupCluster()
     cluster.drops = lambda sender, target, message: isinstance(message, Accept)
     for number in range(3):
@@ -531,12 +531,12 @@ SCENARIOS = [
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_the_invariant_holds(scenario):
+def test_each_group_scenario_passes_without_its_planted_bug(scenario):
     scenario()
 
 
 @pytest.mark.sources
-def test_each_scenario_catches_its_bug():
+def test_each_group_scenario_catches_its_planted_bug():
     with caught("a-voter-follows-a-deposed-leader"):
         a_deposed_leader_decides_nothing()
     with caught("promises-on-registers-are-forgotten-at-a-restart"):
@@ -654,7 +654,7 @@ def test_one_slow_voter_does_not_stop_the_other_two(slow):
     assert sum(not isinstance(client.reply(), int) for client in sent) == 0
 
 
-def test_records_that_speculative_reads_rewrite_do_not_fill_the_leader():
+def test_records_rewritten_by_speculative_reads_do_not_pile_up_at_the_leader():
     cluster, keys = GroupCluster(), [b"large%d" % number for number in range(3)]
     for key in keys:
         assert cluster.client(1).call("SET", b"b:" + key, bytes(6_000_000)) == b"OK"

@@ -54,7 +54,7 @@ def replies_to(seed):
 @pytest.mark.extended
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("seed", range(12))
-def test_random_pipelines_get_the_replies_of_single_writes(seed, monkeypatch):
+def test_random_pipelines_get_the_same_replies_as_single_commands(seed, monkeypatch):
     written, changes = [], OpenValue.changes
     monkeypatch.setattr(OpenValue, "changes", lambda self: written.append(changes(self)) or written[-1])
     collected = replies_to(seed)
@@ -63,7 +63,7 @@ def test_random_pipelines_get_the_replies_of_single_writes(seed, monkeypatch):
     assert collected == replies_to(seed)
 
 
-def test_no_command_of_a_batch_takes_effect_twice_if_an_open_value_cannot_be_written(monkeypatch):
+def test_no_batched_command_is_applied_twice_if_a_decoded_value_cannot_be_written(monkeypatch):
     cluster = GroupCluster(options=NodeOptions(page_fanout=4))
     cluster.server(1), cluster.client(2).call("RPUSH", "b:L", *range(30))
     cluster.server(2).configured_as_redis = True

@@ -36,7 +36,7 @@ def with_a_write_that_only_node_1_keeps(applies_ms=0):
 
 
 @pytest.mark.parametrize("rebooted", [(2, 3), (2,)])
-def test_two_of_three_serve(rebooted):
+def test_two_of_three_nodes_serve_after_a_power_failure(rebooted):
     cluster = GroupCluster()
     assert cluster.client(1).call("MSET", "b:x", 7, "c:y", 3) == b"OK"
     cut_power(cluster, 1, *rebooted)
@@ -47,7 +47,7 @@ def test_two_of_three_serve(rebooted):
     assert cluster.nodes[2].groups.can_vote()
 
 
-def test_two_serve_that_lost_power_at_different_times_and_reboot_twice():
+def test_two_nodes_serve_after_separate_power_failures_and_repeated_reboots():
     cluster = GroupCluster()
     cut_power(cluster, 3)
     cluster.world.run(20_000)
@@ -61,7 +61,7 @@ def test_two_serve_that_lost_power_at_different_times_and_reboot_twice():
     assert cluster.values_at(3) == [b"7", b"3"]
 
 
-def test_a_rebooted_voter_waits_for_a_connected_one():
+def test_a_rebooted_voter_waits_for_the_answer_of_a_connected_voter():
     cluster = with_a_write_that_only_node_1_keeps()
     cluster.come_back(2)
     cluster.world.run(RECOVERY_MS)
@@ -122,20 +122,20 @@ def test_a_join_finishes_with_one_member_lost_and_another_rebooted():
 
 
 @pytest.mark.sources
-def test_each_scenario_notices_its_bug():
+def test_each_power_failure_scenario_catches_its_planted_bug():
     with caught("a-rebooted-voter-waits-for-ever"):
-        test_two_of_three_serve((2, 3))
+        test_two_of_three_nodes_serve_after_a_power_failure((2, 3))
     with caught("a-rebooted-voter-waits-for-ever"):
         test_a_join_finishes_with_one_member_lost_and_another_rebooted()
     with caught("a-rebooted-voter-does-not-wait"):
-        test_a_rebooted_voter_waits_for_a_connected_one()
+        test_a_rebooted_voter_waits_for_the_answer_of_a_connected_voter()
     with caught("unsynced-entries-are-applied"):
         test_a_lost_write_does_not_return_with_the_third_node()
     with caught("a-reboot-hides-a-lost-disk"):
         test_a_voter_that_has_lost_its_disk_keeps_waiting_after_a_reboot()
 
 
-def test_failing_renewals_do_not_hold_up_the_advice_to_the_operator():
+def test_failing_ring_renewals_do_not_delay_the_advice_to_use_force():
     cluster = GroupCluster()
     cut_power(cluster, 1, 3)
     cluster.wipe(2)

@@ -32,7 +32,7 @@ def busy_cluster():
     ("command", "reply"),
     [("LPUSH b:jobs c", 3), ("RPOP b:jobs", b"b"), ("BLPOP b:none b:jobs 0", [b"b:jobs", b"a"]), ("INCR b:x", 1)],
 )
-def test_a_command_of_a_follower_takes_two_messages(command, reply):
+def test_a_command_sent_to_a_follower_takes_two_messages(command, reply):
     cluster = busy_cluster()
     cluster.client(2).call("RPUSH", "b:none", 1), cluster.client(2).call("DEL", "b:none")
     cluster.sent.clear()
@@ -80,12 +80,12 @@ def a_declined_script_runs_once():
 
 
 @pytest.mark.parametrize("scenario", [an_early_reply_needs_its_entry, a_declined_script_runs_once])
-def test_the_scenario_holds(scenario):
+def test_each_leader_program_scenario_passes_without_its_planted_bug(scenario):
     scenario()
 
 
 @pytest.mark.sources
-def test_each_scenario_catches_its_bug():
+def test_each_leader_program_scenario_catches_its_planted_bug():
     with caught("a-refused-early-reply-is-passed-on"):
         an_early_reply_needs_its_entry()
     with caught("a-declined-program-keeps-its-writes"):
@@ -181,7 +181,7 @@ def test_concurrent_pops_of_large_elements_lose_none(fault):
     assert sorted(replies) == jobs
 
 
-def test_a_program_that_writes_much_is_declined():
+def test_the_leader_declines_a_program_that_writes_too_much():
     cluster = busy_cluster()
     client = cluster.client(2)
     assert client.call("HSET", "b:large", "field", bytes(400_000)) == 1

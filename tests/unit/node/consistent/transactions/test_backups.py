@@ -36,14 +36,14 @@ def pause(cluster: TransactionCluster, nodes: list[int]) -> None:
 
 
 @pytest.mark.parametrize(("step", "expected"), [(COMMIT, []), (APPLY, [-3, 3])])
-def test_a_restore_resolves_an_intent_by_its_primary(step: int, expected: list[int]) -> None:
+def test_a_restore_resolves_an_intent_by_the_state_of_its_primary_key(step: int, expected: list[int]) -> None:
     cluster = TransactionCluster()
     cluster.interrupt(1, step)
     assert balances([copy_of(cluster, node) for node in (2, 3)]) == expected
 
 
 @pytest.mark.parametrize("delay_ms", range(0, 14, 2))
-def test_no_transaction_changes_a_copy_during_the_pause(delay_ms: int) -> None:
+def test_no_transaction_changes_a_replica_during_the_backup_pause(delay_ms: int) -> None:
     """The coordinator is not paused, as if the backup could not reach it."""
     cluster = TransactionCluster()
     client = cluster.client(1)
@@ -56,7 +56,7 @@ def test_no_transaction_changes_a_copy_during_the_pause(delay_ms: int) -> None:
     assert sum(balances(before)) == 0
 
 
-def test_transactions_wait_for_the_pause_and_other_writes_do_not() -> None:
+def test_transactions_wait_for_the_backup_pause_and_other_writes_do_not() -> None:
     cluster = TransactionCluster()
     pause(cluster, [1, 2, 3])
     waiting = cluster.client(1)
@@ -69,7 +69,7 @@ def test_transactions_wait_for_the_pause_and_other_writes_do_not() -> None:
     assert waiting.reply() == [-3, 3]
 
 
-def test_a_pause_that_is_not_renewed_ends() -> None:
+def test_a_backup_pause_ends_if_it_is_not_renewed() -> None:
     cluster = TransactionCluster()
     pause(cluster, [1, 2, 3])
     cluster.world.run(BACKUP_PAUSE_LEASE_MS + 1)

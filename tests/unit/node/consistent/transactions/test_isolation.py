@@ -113,7 +113,7 @@ def test_the_expiry_of_a_watched_key_stops_the_transaction(cluster: TransactionC
     assert client.call("EXISTS", "b:x", "c:y") == 0
 
 
-def test_lifetimes_pass_through_intents(cluster: TransactionCluster) -> None:
+def test_ttls_are_preserved_through_transaction_intents(cluster: TransactionCluster) -> None:
     client = cluster.client(1)
     client.multi([["SET", "b:a", 1], ["SET", "b:s", 1, "EX", 100], ["HSET", "b:h", "f", 1], ["EXPIRE", "b:h", 50]])
     client.multi([["SET", "b:a", 2], ["INCR", "b:s"], ["HSET", "b:h", "g", 2]])
@@ -131,7 +131,7 @@ def incremented_around(client: Client, *commands: list[Any]) -> Any:
     return client.multi([["INCR", "b:k"], *commands, ["DECR", "b:k"]])
 
 
-def test_commands_that_cannot_take_part_leave_the_others_isolated(cluster: TransactionCluster) -> None:
+def test_commands_that_cannot_join_a_transaction_leave_the_others_isolated(cluster: TransactionCluster) -> None:
     assert cluster.client(1).call("KV.BUCKET", "cache", "conflicts=lww") is not None
     extras = [["KEYS", "other:{t}*"], ["KV.GET", "b:k"], ["EXISTS", "b:k", "cache:x"], ["SET", "cache:x", 1]]
     jobs = [[["MULTI"], ["INCR", "b:k"], ["DECR", "b:k"], extra, ["EXEC"]] for extra in extras]
@@ -141,7 +141,7 @@ def test_commands_that_cannot_take_part_leave_the_others_isolated(cluster: Trans
     assert all(reply[1:] == [1, 0] for found in replies[4:] for reply in found)
 
 
-def test_a_command_that_would_split_the_transaction_refuses_it(cluster: TransactionCluster) -> None:
+def test_a_transaction_is_refused_if_a_command_would_split_it(cluster: TransactionCluster) -> None:
     client = cluster.client(1)
     assert isinstance(incremented_around(client, ["KV.GET", "b:k"]), ReplyError)
     assert isinstance(incremented_around(client, ["FLUSHALL"]), ReplyError)
@@ -151,7 +151,9 @@ def test_a_command_that_would_split_the_transaction_refuses_it(cluster: Transact
     assert incremented_around(client, ["KV.GET", "b:other"])[::2] == [1, 0]
 
 
-def test_past_a_limit_nothing_is_written(cluster: TransactionCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_transaction_that_exceeds_a_limit_writes_nothing(
+    cluster: TransactionCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "TRANSACTION_KEYS_MAX_DEFAULT", 5)
     monkeypatch.setattr(limits, "TRANSACTION_REPLIES_BYTES_MAX", 1_000)
     cluster.run_here(1)  # A leader declines long before the real limits.

@@ -25,7 +25,7 @@ def filled(pattern: str, key: str, random: Random) -> list[Any]:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("family", FAMILIES)
-def test_commands_reply_and_write_as_they_do_alone(family: str) -> None:
+def test_commands_on_large_collections_behave_in_a_transaction_as_they_do_alone(family: str) -> None:
     fill, others = FAMILIES[family][0], FAMILIES[family][1].split("|")
     patterns = [fill] * 2 * ELEMENTS_MIN + Random(1).choices([fill, *others], k=150)
     client, outcomes = TransactionCluster().client(1), []

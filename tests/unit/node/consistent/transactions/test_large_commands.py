@@ -46,7 +46,7 @@ def lose_every_race(cluster: TransactionCluster) -> None:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("command", "after"), [(mset("new"), b"new"), (["DEL", *KEYS], None)])
 @pytest.mark.parametrize("step", [COMMIT, APPLY])
-def test_the_death_of_the_coordinator_leaves_all_or_nothing(
+def test_a_large_command_is_atomic_if_its_coordinator_dies(
     cluster: TransactionCluster, command: list[str], after: bytes | None, step: int
 ) -> None:
     cluster.client(2).call(*mset("old"))
@@ -65,7 +65,7 @@ def test_contending_writers_get_through_and_are_never_seen_in_part(cluster: Tran
 
 
 @pytest.mark.slow
-def test_a_read_is_of_one_moment_although_a_few_keys_keep_changing(cluster: TransactionCluster) -> None:
+def test_a_large_read_is_a_consistent_snapshot_although_a_few_keys_keep_changing(cluster: TransactionCluster) -> None:
     cluster.client(1).call(*mset("0"))
     transfer = [["MULTI"], ["DECR", KEYS[0]], ["INCR", KEYS[-1]], ["EXEC"]]
     *_, read = rounds(cluster, 30, transfer, transfer, [["MGET", *KEYS]])
@@ -137,7 +137,7 @@ def reserve(cluster: TransactionCluster, node: int, key: str, ticket: int) -> li
 
 
 @pytest.mark.parametrize("dies", [True, False])
-def test_a_long_reservation_ends_with_its_node(cluster: TransactionCluster, dies: bool) -> None:
+def test_a_long_key_reservation_ends_when_its_node_dies(cluster: TransactionCluster, dies: bool) -> None:
     for key in KEYS:
         reserve(cluster, 1, key, 1)
     cluster.world.run(50)
@@ -151,7 +151,7 @@ def test_a_long_reservation_ends_with_its_node(cluster: TransactionCluster, dies
 
 @pytest.mark.parametrize("node", [1, 2, 3])
 @pytest.mark.parametrize("command", [("SET", 1), ("INCR",), ("HSET", "f", 1), ("RPUSH", 1)])
-def test_a_long_reservation_gives_way_to_a_write(cluster: TransactionCluster, node: int, command: Any) -> None:
+def test_a_long_key_reservation_yields_to_a_write(cluster: TransactionCluster, node: int, command: Any) -> None:
     reserve(cluster, 1, KEYS[0], 2)
     cluster.world.run(50)
     client = cluster.client(node)
@@ -163,7 +163,7 @@ def test_a_long_reservation_gives_way_to_a_write(cluster: TransactionCluster, no
 
 @pytest.mark.parametrize("node", [1, 2, 3])
 @pytest.mark.parametrize("reserved_ms", [0, 550])
-def test_patient_intents_give_way_to_a_write(node: int, reserved_ms: int) -> None:
+def test_long_lived_intents_yield_to_a_write(node: int, reserved_ms: int) -> None:
     """The write may have spent most of its time behind the reservation."""
     cluster, results = TransactionCluster(), list[Any]()
     primary, other = [PutRequest(b"b", key[2:].encode(), b"new") for key in KEYS[:2]]

@@ -83,7 +83,7 @@ def test_a_transaction_deletes_all_keys_of_a_tag(way, size, level):
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("way", WAYS)
-def test_a_replica_reads_the_keys_from_its_own_copies(way):
+def test_a_script_on_a_replica_reads_keys_from_the_local_copies(way):
     cluster = tagged()
     cluster.sent.clear()
     client = cluster.client(2)
@@ -95,7 +95,7 @@ def test_a_replica_reads_the_keys_from_its_own_copies(way):
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("action", "key"), [(PREPARE, b"150"), (COMMIT, b"000"), (APPLY, b"150")])
 @pytest.mark.parametrize("dies", ["leader", "coordinator", "both"])
-def test_a_death_leaves_all_keys_or_none(dies, action, key):
+def test_a_large_script_is_atomic_if_its_node_dies(dies, action, key):
     cluster = tagged()
     leader = leader_of(cluster)
     follower, survivor = (number for number in cluster.nodes if number != leader)
@@ -137,7 +137,9 @@ def test_a_write_after_the_script_has_read_its_copy_is_not_lost():
     ("setting", "keys_max", "bytes_max"),
     [("transaction_keys_max", len(KEYS), 1 << 20), ("transaction_bytes_max", 1_000, 200_000)],
 )
-def test_beyond_a_limit_the_refusal_names_its_setting_and_needs_no_reads(way, setting, keys_max, bytes_max):
+def test_a_script_beyond_a_limit_is_refused_without_reads_and_the_error_names_the_setting(
+    way, setting, keys_max, bytes_max
+):
     cluster = tagged(value="x" * 1_000)
     cluster.server(2).database.limit_transactions(keys_max, bytes_max)
     cluster.sent.clear()
@@ -151,7 +153,7 @@ def test_beyond_a_limit_the_refusal_names_its_setting_and_needs_no_reads(way, se
     assert not isinstance(client.reply(), ReplyError)
 
 
-def test_a_script_gets_time_for_each_element_that_it_reads(monkeypatch):
+def test_a_scripts_time_limit_grows_with_the_elements_that_it_reads(monkeypatch):
     monkeypatch.setattr(sandbox, "LONG_SCRIPT_MS_MAX", 0)
     monkeypatch.setattr(sandbox, "LONG_SCRIPT_MS_PER_ITEM", 100)
     client = TransactionCluster(1).client(1)
@@ -161,7 +163,7 @@ def test_a_script_gets_time_for_each_element_that_it_reads(monkeypatch):
     assert "too long" in str(client.call("EVAL", work, 0))
 
 
-def test_a_script_gets_room_for_a_reply_up_to_the_setting():
+def test_a_scripts_reply_may_be_as_large_as_the_setting_allows():
     cluster = TransactionCluster(1)
     client, size = cluster.client(1), 7 << 20
     client.call("SET", "b:k", bytes(size))
@@ -227,7 +229,7 @@ def test_a_script_whose_undeclared_keys_keep_changing_succeeds(monkeypatch):
 
 
 @pytest.mark.parametrize("write", ["SET b:k 2", "INCR b:k", "DEL b:k", "MSET b:k 2 b:other 2"])
-def test_a_write_waits_for_a_firm_lock_until_its_holder_dies(write):
+def test_a_write_waits_for_a_non_preemptible_lock_until_its_holder_dies(write):
     cluster, replies = TransactionCluster(), []
     cluster.client(1).call("SET", "b:k", 1)
     holder, other = (number for number in cluster.nodes if number != leader_of(cluster))

@@ -35,7 +35,7 @@ def test_the_keys_of_a_dead_coordinator_are_usable_at_once(
 
 
 @pytest.mark.parametrize(("step", "values"), STEPS)
-def test_intents_and_marks_are_removed_without_any_request(
+def test_intents_and_commit_records_are_cleaned_up_in_the_background(
     cluster: TransactionCluster, step: int, values: list[Any]
 ) -> None:
     cluster.interrupt(1, step)
@@ -47,7 +47,7 @@ def test_intents_and_marks_are_removed_without_any_request(
 
 
 @pytest.mark.parametrize("command", [["DEL", "b:x"], ["PEXPIRE", "b:x", 1], ["SET", "b:x", "other"]])
-def test_a_mark_survives_writes_of_the_primary(cluster: TransactionCluster, command: list[Any]) -> None:
+def test_a_commit_record_survives_writes_to_the_primary_key(cluster: TransactionCluster, command: list[Any]) -> None:
     cluster.interrupt(1, APPLY)
     client = cluster.client(2)
     client.call(*command)
@@ -110,7 +110,7 @@ def test_listings_show_what_the_primary_has_decided(cluster: TransactionCluster,
     assert cluster.client(2).call("KEYS", "c:{t}*") == names
 
 
-def test_tombstones_with_an_intent_or_a_mark_are_not_collected(cluster: TransactionCluster) -> None:
+def test_tombstones_with_an_intent_or_a_commit_record_are_not_collected(cluster: TransactionCluster) -> None:
     cluster.client(1).call("MSET", "b:x", 1, "c:y", 1)
     cluster.client(1).call("DEL", "c:y")
     cluster.world.run(100)
@@ -124,7 +124,7 @@ def test_tombstones_with_an_intent_or_a_mark_are_not_collected(cluster: Transact
     assert node.collector._confirmable(entries, far_ms) == node.collector._remove(entries, far_ms) == []
 
 
-def test_a_committed_write_does_not_outlive_the_lifetime_that_it_saw(cluster: TransactionCluster) -> None:
+def test_a_committed_write_expires_with_the_ttl_that_it_read(cluster: TransactionCluster) -> None:
     client = cluster.client(2)
     client.multi([["HSET", "c:h", "f", 1], ["PEXPIRE", "c:h", 200]])
     cluster.interrupt(1, APPLY, [["SET", "b:x", 1], ["HSET", "c:h", "g", 2]])
@@ -135,7 +135,7 @@ def test_a_committed_write_does_not_outlive_the_lifetime_that_it_saw(cluster: Tr
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("bucket", ["b", "c"])
 @pytest.mark.parametrize(("step", "values"), STEPS[1:3])
-def test_a_change_of_conflicts_finishes_transactions_first(
+def test_a_bucket_conversion_finishes_open_transactions_first(
     cluster: TransactionCluster, bucket: str, step: int, values: list[Any]
 ) -> None:
     kept, client = cluster.stop_before(1, step), cluster.client(2)

@@ -43,7 +43,7 @@ def test_a_repeated_transaction_on_two_keys_takes_three_writes() -> None:
     assert not cluster.pending()
 
 
-def test_a_series_on_the_same_keys_syncs_two_writes_of_each_transaction_and_keeps_one_mark() -> None:
+def test_repeated_transactions_on_the_same_keys_sync_twice_each_and_keep_one_commit_record() -> None:
     cluster = TransactionCluster()
     cluster.use_intents(1)
     client = cluster.client(1)
@@ -106,7 +106,9 @@ def test_outdated_local_copies_are_never_returned(commands: list[Any], replies: 
 
 
 @pytest.mark.parametrize(("expected", "is_written"), [({7: 1}, False), ({7: 129}, True), ({7: 65, 8: 1}, True)])
-def test_a_verdict_rules_out_a_version_that_could_still_be_decided(expected: dict[int, int], is_written: bool) -> None:
+def test_a_transactions_outcome_excludes_a_version_that_could_still_be_decided(
+    expected: dict[int, int], is_written: bool
+) -> None:
     def value_of(base: Any, actor: int) -> RegisterValue:
         return RegisterValue(lambda record: (actor, context_of(record).time + 1), FakeClock(), b"\0\0\1bx", base, 0)
 

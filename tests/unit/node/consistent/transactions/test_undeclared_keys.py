@@ -19,7 +19,7 @@ _NUMBERS = [("SET", f"b:{number}", 1) for number in range(1, 41)]
 """Without a guess of its value, each of these keys ends a run of the script."""
 
 
-def test_each_key_is_read_once() -> None:
+def test_each_undeclared_key_is_read_once() -> None:
     cluster = TransactionCluster()
     cluster.run_here(1)
     cluster.nodes[1].transactions().read_speculatively = lambda key: None  # So each read is a message.
@@ -34,7 +34,7 @@ def test_each_key_is_read_once() -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", ["reads", "writes"])
-def test_a_write_between_two_runs_does_not_half_show(kind: str) -> None:
+def test_a_write_between_two_runs_of_a_script_is_never_partly_visible(kind: str) -> None:
     cluster = TransactionCluster()
     client, other = cluster.client(1), cluster.client(2)
     other.multi([*TRANSFER, *_NUMBERS])
@@ -51,7 +51,9 @@ def test_a_write_between_two_runs_does_not_half_show(kind: str) -> None:
 
 
 @pytest.mark.parametrize("turn_ms", [5, -1], ids=["one batch", "a batch that is divided"])
-def test_keys_of_other_clients_do_not_count_against_a_script(monkeypatch: pytest.MonkeyPatch, turn_ms: int) -> None:
+def test_keys_of_other_clients_do_not_count_towards_a_scripts_limit(
+    monkeypatch: pytest.MonkeyPatch, turn_ms: int
+) -> None:
     """Scripts that declare the same keys share a batch, and the keys that they use are too many for one."""
     monkeypatch.setattr(limits, "TRANSACTION_KEYS_MAX_DEFAULT", 8)
     monkeypatch.setattr(limits, "ISOLATED_STEP_MS", turn_ms)

@@ -68,7 +68,7 @@ class Reader:
         ],
     ],
 )
-def test_a_replay_rebuilds_the_bucket_through_kills_partitions_and_a_join(
+def test_replaying_a_feed_rebuilds_the_bucket_despite_kills_partitions_and_a_join(
     conflicts: Any, seed: int, regions: int
 ) -> None:
     rng, size = random.Random(seed), 2 + 2 * regions
@@ -116,7 +116,7 @@ def test_a_replay_rebuilds_the_bucket_through_kills_partitions_and_a_join(
     check()
 
 
-def test_a_member_that_lost_the_end_of_its_list_hides_no_later_change() -> None:
+def test_a_member_that_lost_the_end_of_its_feed_hides_no_later_change() -> None:
     cluster = MembershipCluster(1)
     turn_on(cluster)
     reader, earlier = Reader(cluster), dict(cluster.engines[1].data)
@@ -130,7 +130,7 @@ def test_a_member_that_lost_the_end_of_its_list_hides_no_later_change() -> None:
     assert reader.catch_up() == {"later": "set"}
 
 
-def test_a_restart_repeats_nothing_and_the_cursor_now_skips_past_changes() -> None:
+def test_a_restart_repeats_no_change_and_a_cursor_from_now_skips_past_changes() -> None:
     cluster = MembershipCluster()
     fill(cluster)
     turn_on(cluster)
@@ -143,7 +143,7 @@ def test_a_restart_repeats_nothing_and_the_cursor_now_skips_past_changes() -> No
     assert reader.catch_up(2) == {"k01": "del"}
 
 
-def test_the_expiry_of_each_sibling_is_a_change() -> None:
+def test_the_expiry_of_each_sibling_appears_in_the_feed() -> None:
     cluster = MembershipCluster(1)
     turn_on(cluster)
     reader = Reader(cluster)
@@ -163,7 +163,7 @@ def test_a_committed_transaction_is_listed_although_its_coordinator_died() -> No
     assert reader.catch_up(2) == {"x": "set", "y": "set"}
 
 
-def test_a_delete_is_listed_after_its_tombstone_is_removed_and_then_nothing_is_left() -> None:
+def test_a_delete_stays_in_the_feed_after_its_tombstone_is_collected_and_is_then_cleaned_up() -> None:
     cluster = MembershipCluster(1, options=NodeOptions(grace_ms=20_000, sweep_interval_ms=1_000, collect_quiet_ms=100))
     turn_on(cluster)
     old, empty = Reader(cluster), len(rows(cluster))

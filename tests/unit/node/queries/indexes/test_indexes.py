@@ -264,7 +264,7 @@ def test_an_index_follows_loads_and_rollbacks_and_refuses_older_cursors() -> Non
 
 
 @pytest.mark.parametrize("command", [("KV.INDEX", "DROP", "b", "n"), ("KV.DROP", "b")])
-def test_no_rows_are_left_behind(command: tuple[str, ...]) -> None:
+def test_no_index_rows_are_left_behind(command: tuple[str, ...]) -> None:
     cluster = MembershipCluster()
     create(cluster)
     fill(cluster)

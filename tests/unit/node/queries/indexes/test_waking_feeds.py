@@ -31,7 +31,7 @@ def with_feed(size: int = 3, **more: Any) -> MembershipCluster:
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 @pytest.mark.parametrize("idle_ms", [5, 2_000])
-def test_a_write_wakes_the_readers_of_all_nodes(conflicts: Any, idle_ms: int) -> None:
+def test_a_write_wakes_feed_readers_on_all_nodes(conflicts: Any, idle_ms: int) -> None:
     cluster = with_feed(4, defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"))
     readers = [waiting(cluster, node) for node in (1, 1, 2, 3, 4)]
     cluster.world.run(idle_ms)
@@ -54,7 +54,7 @@ def test_an_expiry_wakes_a_reader_and_later_writes_send_no_further_wake_up() -> 
     assert len(sent(cluster, FeedChanged)) <= 2
 
 
-def test_a_wait_ends_with_its_time_or_with_the_feed() -> None:
+def test_a_feed_wait_ends_on_timeout_or_when_the_feed_is_removed() -> None:
     cluster = with_feed()
     began_ms = cluster.world.now_ms
     assert waiting(cluster).receive()[1:] == [[], 0]

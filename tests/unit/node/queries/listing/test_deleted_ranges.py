@@ -63,7 +63,7 @@ class Queue(SmallCluster):
 
 
 @pytest.mark.parametrize("conflicts", ["none", "siblings"])
-def test_one_request_crosses_the_deleted_keys_and_finds_one_that_is_written_again(conflicts: str) -> None:
+def test_one_listing_request_skips_deleted_keys_and_finds_a_recreated_one(conflicts: str) -> None:
     queue = Queue(conflicts)
     for node, reverse in ((1, False), (2, True), (3, False)):
         for _ in range(4):  # The first listings read the records, and close the gaps between their requests.
@@ -76,7 +76,7 @@ def test_one_request_crosses_the_deleted_keys_and_finds_one_that_is_written_agai
         assert queue.listed(1) == queue.listed(2, reverse=True) == queue.listed(3, ALL_BUCKETS) == live
 
 
-def test_a_delete_that_only_one_replica_has_is_not_left_out() -> None:
+def test_a_listing_honours_a_delete_that_only_one_replica_has() -> None:
     queue = Queue()
     first, second, third = queue.preference_list(name(0))[0]
     queue.deaf = (third,)
@@ -100,7 +100,7 @@ def test_tombstones_are_listed_on_request() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_skipping_omits_exactly_the_old_deleted_records(seed: int) -> None:
+def test_a_listing_skips_exactly_the_old_tombstones(seed: int) -> None:
     rng, commits = random.Random(seed), SmallCluster(1).nodes[1].storage.commits
     known = DeadRuns(commits)
     records = {name(number): (rng.getrandbits(64), rng.randint(1, 5)) for number in range(100)}

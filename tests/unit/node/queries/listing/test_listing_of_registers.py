@@ -63,7 +63,7 @@ def test_a_range_shows_a_concurrent_write_only_if_it_is_decided(delete: bool, de
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("request_", LISTINGS)
 @pytest.mark.parametrize("delete", [False, True])
-def test_a_listing_settles_what_only_one_replica_has_accepted(request_: KeysRequest, delete: bool) -> None:
+def test_a_listing_resolves_a_write_that_only_one_replica_has_accepted(request_: KeysRequest, delete: bool) -> None:
     cluster = Cluster()
     first, second, third = cluster.preference_list(KEY)[0]
     cluster.deaf = [third]
@@ -79,7 +79,7 @@ def test_a_listing_settles_what_only_one_replica_has_accepted(request_: KeysRequ
     assert listed == bool(cluster.values(second, KEY))
 
 
-def test_a_healthy_listing_reads_no_single_key() -> None:
+def test_a_listing_on_a_healthy_cluster_reads_no_key_individually() -> None:
     cluster = Cluster()
     for index in range(20):
         cluster.put(1, b"{t}%02d" % index, b"v")

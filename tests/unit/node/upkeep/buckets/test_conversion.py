@@ -33,7 +33,7 @@ SEEDS = int(os.environ.get("QUORATE_CONVERSION_SEEDS", "8"))
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("bucket", [b"b", DEFAULTS])
 @pytest.mark.parametrize("conflicts", ["lww", "none"])
-def test_a_key_keeps_its_latest_live_sibling_with_its_type_and_lifetime(conflicts: str, bucket: bytes) -> None:
+def test_a_converted_key_keeps_its_latest_live_sibling_with_its_type_and_ttl(conflicts: str, bucket: bytes) -> None:
     cluster = ConversionCluster(3)
     cluster.value_beside_tombstone(b"k", content_type="text/plain", ttl_ms=600_000)
     before = cluster.get(1, b"k")
@@ -78,7 +78,7 @@ def test_a_backup_keeps_a_hinted_write_beside_a_record_that_still_has_its_ballot
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["lww", "siblings"])
 @pytest.mark.parametrize("during", [False, True])
-def test_a_lost_proposal_stays_lost(conflicts: str, during: bool) -> None:
+def test_an_unchosen_proposal_does_not_return_after_a_conversion(conflicts: str, during: bool) -> None:
     cluster = started(3, "none")
     first, second, third = cluster.preference_list(b"k")[0]
     cluster.put(first, b"k", changes=add(1000))
@@ -180,7 +180,7 @@ def test_a_change_includes_what_another_region_has_not_received_yet(before: str,
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["lww", "siblings"])
 @pytest.mark.parametrize("rewritten", [False, True])
-def test_a_member_that_was_forced_out_does_not_bring_back_a_lost_proposal(conflicts: str, rewritten: bool) -> None:
+def test_a_member_that_was_forced_out_does_not_revive_an_unchosen_proposal(conflicts: str, rewritten: bool) -> None:
     cluster = started(5, "none")
     first, second, third = cluster.preference_list(b"k")[0]
     cluster.put(first, b"k", changes=add(1000))
@@ -275,7 +275,7 @@ class Writer:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_repeated_changes_lose_nothing_under_writes_and_faults(seed: int) -> None:
+def test_repeated_conversions_lose_no_data_under_writes_and_faults(seed: int) -> None:
     rng = random.Random(seed)
     size, regions = rng.choice([(3, ("",)), (5, ("",)), (6, ("eu", "us"))])
     cluster = ConversionCluster(size, partitions=8, anti_entropy=rng.random() < 0.5, regions=regions)
@@ -350,7 +350,7 @@ def test_a_bucket_is_not_mistaken_for_empty_while_a_member_is_away() -> None:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("after_ms", range(0, 16, 2))
-def test_a_first_write_that_races_with_the_change_is_kept(after_ms: int) -> None:
+def test_a_first_write_that_races_with_the_conversion_is_kept(after_ms: int) -> None:
     cluster = started(5)
     replicas, fallbacks = cluster.preference_list(b"k")
     replies = cluster.begin_change(replicas[0], "none")
@@ -368,7 +368,7 @@ def test_a_first_write_that_races_with_the_change_is_kept(after_ms: int) -> None
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("by_fallbacks", [False, True])
 @pytest.mark.parametrize("after_ms", [3, 5, 7, 9, 12, 15])
-def test_a_first_write_is_kept_where_no_plan_can_begin(after_ms: int, by_fallbacks: bool) -> None:
+def test_a_first_write_is_kept_if_the_conversion_plan_cannot_begin(after_ms: int, by_fallbacks: bool) -> None:
     cluster = beside_a_plan()
     replicas, fallbacks = cluster.preference_list(b"k")
     side = fallbacks if by_fallbacks else replicas[2:]
@@ -387,7 +387,7 @@ def test_a_first_write_is_kept_where_no_plan_can_begin(after_ms: int, by_fallbac
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("before", "after"), DIRECTIONS)
-def test_an_empty_bucket_changes_during_a_join(before: str, after: str) -> None:
+def test_an_empty_bucket_can_be_converted_during_a_join(before: str, after: str) -> None:
     cluster = started(3, before)
     cluster.in_haste = False
     cluster.wait_to_join(4)
@@ -404,14 +404,14 @@ def test_an_empty_bucket_changes_during_a_join(before: str, after: str) -> None:
 
 
 @pytest.mark.extended
-def test_many_empty_buckets_change_at_once() -> None:
+def test_many_empty_buckets_can_be_converted_at_once() -> None:
     cluster = beside_a_plan(3)
     replies = [cluster.begin_change(1 + index % 3, "none", b"new%d" % index) for index in range(12)]
     cluster.run_until(lambda: all(replies), "all are answered")
     assert [reply for [reply] in replies if not isinstance(reply, Admin)] == []
 
 
-def test_a_switch_whose_node_dies_is_ended_by_the_others() -> None:
+def test_other_nodes_finish_a_conversion_whose_coordinator_dies() -> None:
     cluster = beside_a_plan(3)
     cluster.begin_change(3, "none")
     cluster.run_until(lambda: bool(cluster.nodes[1].view.metadata.switching), "the switch begins", step_ms=0.5)
@@ -512,7 +512,7 @@ def test_conflicts_none_is_reported_only_when_every_member_uses_it(away_ms: int)
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("lines", [["MULTI", "INCR b:x", "INCR b:y", "EXEC"], ["MSET b:x 2 b:y 2"], ["RENAME b:x b:y"]])
-def test_a_node_that_may_lag_behind_the_switch_writes_no_keys_one_by_one(lines: list[str]) -> None:
+def test_a_node_that_may_have_missed_the_conversion_refuses_per_key_writes(lines: list[str]) -> None:
     cluster = started()
     cluster.put(1, b"x", b"1")
     cluster.stalled = True
@@ -532,7 +532,7 @@ def test_a_node_that_may_lag_behind_the_switch_writes_no_keys_one_by_one(lines: 
 
 
 @pytest.mark.parametrize("conflicts", ["lww", "none"])
-def test_a_delete_that_misses_a_value_after_the_walk_does_not_remove_it(conflicts: str) -> None:
+def test_a_delete_that_missed_a_value_after_the_conversion_scan_does_not_remove_it(conflicts: str) -> None:
     cluster = started()
     seen = cluster.put(1, b"k", b"old", w=3).context  # type: ignore[union-attr]
     cluster.stalled = True
@@ -556,7 +556,7 @@ def test_a_delete_that_misses_a_value_after_the_walk_does_not_remove_it(conflict
     ("kinds", "durability"),
     [(["lww"], "os"), (["siblings"], "fsync"), (["lww", "none"], "os"), (["siblings", "none"], "fsync")],
 )
-def test_a_disk_from_before_the_change_does_not_bring_back_a_lost_proposal(
+def test_a_disk_from_before_the_conversion_does_not_revive_an_unchosen_proposal(
     kinds: list[str], durability: Any, rewritten: bool
 ) -> None:
     """The snapshot is of a running node that never restarts, so its peers cannot tell it from a power failure."""
@@ -587,7 +587,7 @@ def test_a_disk_from_before_the_change_does_not_bring_back_a_lost_proposal(
     assert cluster.values(first, b"other", r=3) == [b"v"]
 
 
-def test_a_change_goes_on_when_a_disk_can_be_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_conversion_continues_when_a_disk_becomes_readable_again(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = started()
     cluster.put(1, b"k", b"v", w=3)
     scans = []

@@ -57,7 +57,7 @@ def add(cluster: MembershipCluster, members: list[str], **more: Any) -> None:
         (7, ("eu", "us"), {"conflicts": "none"}, (2, 4, 6), False),
     ],
 )
-def test_a_change_is_refused_while_unreachable_members_could_acknowledge_a_write(
+def test_a_conversion_is_refused_while_unreachable_members_could_acknowledge_a_write(
     size: int, regions: tuple[str, ...], settings: dict[str, str], away: tuple[int, ...], is_refused: bool
 ) -> None:
     cluster = MembershipCluster(size, regions=regions or ("",))
@@ -79,7 +79,9 @@ def test_a_change_is_refused_while_unreachable_members_could_acknowledge_a_write
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("change", ["delete", "delete all", "delete twice", "swap", "rollback"])
 @pytest.mark.parametrize(("conflicts", "skew_ms"), [("siblings", -30_000), ("lww", 0)])
-def test_a_write_with_w_1_stays_only_if_it_came_after_the_change(change: str, conflicts: str, skew_ms: int) -> None:
+def test_a_write_with_w_1_survives_only_if_it_came_after_the_bucket_delete(
+    change: str, conflicts: str, skew_ms: int
+) -> None:
     cluster = MembershipCluster()
     done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts})))
     done(step(cluster, "swap", done(step(cluster, "stage"))["staged"]))
@@ -105,7 +107,7 @@ def test_a_write_with_w_1_stays_only_if_it_came_after_the_change(change: str, co
 
 
 @pytest.mark.parametrize(("count", "restores"), [(1, False), (1, True), (200, False)])
-def test_only_the_later_members_of_a_collection_stay(count: int, restores: bool) -> None:
+def test_only_members_added_after_a_bucket_delete_stay_in_a_collection(count: int, restores: bool) -> None:
     cluster = MembershipCluster()
     backed_up, old, late = ([f"{kind}{index}" for index in range(count)] for kind in ("backed up", "old", "late"))
     add(cluster, backed_up)
@@ -173,7 +175,7 @@ def test_a_write_stays_if_its_node_is_killed_before_it_notices_the_cut() -> None
 
 
 @pytest.mark.parametrize("doubt", ["clock jumps ahead", "others restart", "long separation"])
-def test_a_later_write_stays_whatever_is_known_about_its_time(doubt: str) -> None:
+def test_a_write_after_a_bucket_delete_survives_however_uncertain_its_time_is(doubt: str) -> None:
     cluster = MembershipCluster()
     separate(cluster, 3)
     delete(cluster, b"b")
@@ -215,7 +217,7 @@ def test_writes_with_w_1_in_a_healthy_cluster_keep_their_actor() -> None:
     assert len(result.context.clock) == 1 and (Space.META, SPANS_KEY) not in cluster.engines[1].data
 
 
-def test_a_pipelined_get_sees_a_put_that_waits_for_contact() -> None:
+def test_a_pipelined_get_sees_a_put_that_waits_for_contact_with_peers() -> None:
     cluster = MembershipCluster()
     session = session_of(cluster, 1)
     session.connection.data_received(command("KV.PUT", "b:k", "v", "W", 1) + command("GET", "b:k"))

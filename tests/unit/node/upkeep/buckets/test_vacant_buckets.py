@@ -33,7 +33,7 @@ def until_closed(cluster: MembershipCluster) -> None:
     cluster.run_until(lambda: bool(cluster.nodes[2].view.bucket_epochs.closed), "it is closed", step_ms=0.5)
 
 
-def test_only_old_entries_of_empty_buckets_are_freed() -> None:
+def test_only_old_metadata_entries_of_empty_buckets_are_freed() -> None:
     cluster = cluster_of(kept=1)
     names = [b"a", b"ab", b"in use", b"in", b"z" * 64, b"loaded"]
     for name in [*names, b"bystander"]:
@@ -64,7 +64,7 @@ def test_a_deleted_table_also_frees_its_properties(defaults: dict[str, str]) -> 
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("delay_ms", [0, 2, 4, 6, 8])
-def test_a_write_during_the_freeing_survives(delay_ms: int) -> None:
+def test_a_write_survives_while_its_buckets_metadata_is_being_freed(delay_ms: int) -> None:
     cluster = cluster_of()
     delete(cluster, b"b")
     until_closed(cluster)
@@ -74,7 +74,7 @@ def test_a_write_during_the_freeing_survives(delay_ms: int) -> None:
     assert found(cluster, b"b", 3) == [b"v"]
 
 
-def test_a_bucket_is_opened_if_the_member_that_closed_it_dies() -> None:
+def test_a_bucket_is_reopened_if_the_member_that_closed_it_dies() -> None:
     cluster = cluster_of()
     delete(cluster, b"b")
     until_closed(cluster)
@@ -83,7 +83,7 @@ def test_a_bucket_is_opened_if_the_member_that_closed_it_dies() -> None:
     assert entries(cluster, 2) == {b"b"}
 
 
-def test_nothing_is_freed_while_a_member_is_away() -> None:
+def test_no_bucket_metadata_is_freed_while_a_member_is_away() -> None:
     cluster = cluster_of()
     cluster.kill(3)
     delete(cluster, b"b")
@@ -91,7 +91,7 @@ def test_nothing_is_freed_while_a_member_is_away() -> None:
     assert entries(cluster) == {b"b"}
 
 
-def test_nothing_returns_from_a_snapshot_of_before_the_delete() -> None:
+def test_no_key_returns_from_a_disk_snapshot_taken_before_the_bucket_delete() -> None:
     cluster = cluster_of()
     for bucket in (b"b", b"other"):
         write(cluster, bucket, b"k", b"old", w=3)

@@ -46,7 +46,7 @@ def restored(old: SmallCluster, records: list[RestoredRecord], size: int = 3) ->
 
 
 @pytest.mark.parametrize("size", [1, 3, 5])
-def test_every_replica_gets_the_record_unchanged(size: int) -> None:
+def test_every_replica_gets_the_restored_record_unchanged(size: int) -> None:
     old = SmallCluster()
     put(old, b"one", 1, context=EMPTY_CONTEXT)
     put(old, b"two", 2, context=EMPTY_CONTEXT)
@@ -112,7 +112,7 @@ def test_a_key_that_a_client_wrote_first_is_merged_or_reported(
 
 
 @pytest.mark.parametrize("held", [b"", b"b"])
-def test_clients_cannot_write_during_a_hold(held: bytes) -> None:
+def test_clients_cannot_write_while_a_restore_blocks_writes(held: bytes) -> None:
     cluster = SmallCluster()
     for node in cluster.nodes.values():
         cluster.call(partial(node.hold_writes, held, 1_000))
@@ -144,7 +144,7 @@ def test_a_bucket_can_be_restored_under_another_name_in_the_same_cluster() -> No
     assert begin(cluster, 0, b"before") == [False] * 3
 
 
-def test_a_bucket_that_keeps_the_last_write_gets_one_value() -> None:
+def test_a_restore_into_a_last_write_wins_bucket_keeps_one_value() -> None:
     new = SmallCluster(defaults=BucketProperties(conflicts="lww"))
     body = encode_record(Record({1: 1, 2: 1}, [Sibling(1, 1, 1 << 16, b"old"), Sibling(2, 1, 2 << 16, b"new")]))
     assert restore(new, [(b"b", b"k", body)]) == Admin({"restored": 1})

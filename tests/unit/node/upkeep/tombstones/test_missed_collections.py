@@ -102,7 +102,7 @@ def test_an_old_disk_that_keeps_everything_is_caught() -> None:
 
 
 @pytest.mark.extended
-def test_a_collection_that_did_not_take_place_is_not_missed() -> None:
+def test_a_tombstone_collection_that_never_ran_does_not_count_as_missed() -> None:
     """The collection was confirmed before a member was restored. That member must confirm it again, and cannot."""
     cluster = stocked()
     for key in DELETED:
@@ -199,7 +199,7 @@ def test_stores_that_are_all_restored_together_drop_nothing() -> None:
 
 
 @pytest.mark.extended
-def test_stores_restored_to_different_days_follow_the_latest() -> None:
+def test_stores_restored_to_different_days_follow_the_latest_one() -> None:
     """Deletes that were collected before the latest of the snapshots stay deleted; later ones are undone."""
     cluster = stocked()
     disks = {1: copies(cluster)[1]}
@@ -306,7 +306,7 @@ def test_a_restored_store_waits_while_no_peer_can_confirm_its_state() -> None:
 
 
 @pytest.mark.slow
-def test_a_peer_that_was_restored_too_learns_of_it_before_it_spreads_anything() -> None:
+def test_a_restored_peer_learns_of_missed_collections_before_it_spreads_any_data() -> None:
     """Two old copies first connect to each other. Then one of them meets an up-to-date node."""
     cluster = stocked()
     disks = copies(cluster)
@@ -331,7 +331,7 @@ def test_a_peer_that_was_restored_too_learns_of_it_before_it_spreads_anything() 
 @pytest.mark.slow
 @pytest.mark.parametrize("late_ms", [0, 4_500])
 @pytest.mark.parametrize("order", [(1, 2), (2, 1)])
-def test_a_peer_with_an_old_copy_learns_of_the_collection_even_from_one_without_a_copy(
+def test_a_restored_peer_learns_of_a_collection_even_from_a_peer_without_the_key(
     order: tuple[int, int], late_ms: int
 ) -> None:
     """n1 is set back to a time before the key, and has nothing to ask about. n2 still has the value."""
@@ -364,7 +364,7 @@ def test_a_peer_with_an_old_copy_learns_of_the_collection_even_from_one_without_
 
 
 @pytest.mark.extended
-def test_a_new_disk_adopts_the_stamps_and_blocks_nothing_once_it_is_filled() -> None:
+def test_a_new_disk_adopts_the_collection_timestamps_and_blocks_nothing_once_filled() -> None:
     cluster = stocked()
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED[:5])
@@ -383,7 +383,7 @@ def test_a_new_disk_adopts_the_stamps_and_blocks_nothing_once_it_is_filled() -> 
 
 
 @pytest.mark.extended
-def test_an_old_hint_is_not_handed_over() -> None:
+def test_a_hint_from_before_a_missed_collection_is_not_delivered() -> None:
     cluster = stocked(4)
     key = DELETED[0]
     write_replicas, (fallback,) = cluster.preference_list(key)
@@ -402,7 +402,7 @@ def test_an_old_hint_is_not_handed_over() -> None:
     assert values_everywhere(cluster, key) == []
 
 
-def test_stamps_from_a_peer_are_validated() -> None:
+def test_collection_timestamps_from_a_peer_are_validated() -> None:
     cluster = SmallCluster(options=OPTIONS)
     with pytest.raises(PeerError, match="named partition 16"):
         cluster.nodes[1].on_message(2, Introduction(1, StoreState(False, {16: (1, 1)})), 0.0)

@@ -45,7 +45,7 @@ def tiny_batches(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.sample(1)
 @pytest.mark.usefixtures("tiny_batches")
 @pytest.mark.parametrize("size", [1, 4])
-def test_hundreds_of_batches_share_one_quiet_time(size: int) -> None:
+def test_hundreds_of_removal_batches_share_one_quiet_period(size: int) -> None:
     """Many begin in the same millisecond, in different partitions."""
     cluster = expired(300, size)
     for node in cluster.nodes.values():
@@ -55,7 +55,7 @@ def test_hundreds_of_batches_share_one_quiet_time(size: int) -> None:
     assert cluster.counter("collections_given_up") == cluster.counter("collections_without_proof") == 0
 
 
-def test_a_record_that_waits_is_not_proposed_again() -> None:
+def test_a_record_that_awaits_removal_is_not_proposed_again() -> None:
     cluster = expired(20)
     sweep(cluster)
     asked = len(questions(cluster))
@@ -74,7 +74,7 @@ def test_only_a_key_that_is_written_again_is_spared_from_its_batch() -> None:
 
 
 @pytest.mark.usefixtures("tiny_batches")
-def test_the_sweep_waits_while_the_queue_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_sweep_waits_while_the_removal_queue_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(collector, "COLLECT_WAITING_BYTES_MAX", 1)
     cluster = expired(40, size=1)
     run(cluster.nodes[1].sweep.sweep_once(), lambda _: None)
@@ -85,7 +85,7 @@ def test_the_sweep_waits_while_the_queue_is_full(monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.extended
-def test_large_records_make_short_batches() -> None:
+def test_large_records_make_removal_batches_shorter() -> None:
     cluster = expired(9, value=bytes(SCAN_CHUNK_BYTES // 2))
     collect(cluster)
     assert max(len(question.entries) for question in questions(cluster)) <= 2

@@ -35,7 +35,7 @@ def place_of(cluster: SmallCluster, number: int, key: bytes) -> tuple[Space, byt
     return next(place for place in cluster.engines[number].data if place[1].endswith(b"\x01b" + key))
 
 
-def test_a_damaged_record_is_found_on_the_disk_although_the_cache_has_it_whole() -> None:
+def test_the_sweep_finds_a_damaged_record_on_disk_although_the_cached_copy_is_intact() -> None:
     cluster = SmallCluster(options=OPTIONS)
     for index in range(10):
         cluster.put(1, b"k%d" % index, b"v")
@@ -57,7 +57,7 @@ def test_a_damaged_record_is_found_on_the_disk_although_the_cache_has_it_whole()
     assert node.ports.counters["records_damaged"] == found
 
 
-def test_no_bad_object_ends_a_pass() -> None:
+def test_a_damaged_object_does_not_end_a_sweep() -> None:
     """The objects are damaged, empty, truncated, intact but not a record, or in a partition that does not exist."""
     cluster = SmallCluster(options=OPTIONS)
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
@@ -87,7 +87,7 @@ def test_no_bad_object_ends_a_pass() -> None:
     assert cluster.bodies(b"k") == [None, None, None], "and what comes after them is collected"
 
 
-def test_a_failing_disk_ends_a_pass_and_not_the_node_and_the_next_goes_on() -> None:
+def test_a_disk_failure_ends_only_the_current_sweep_and_the_next_one_continues() -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"k", b"v")
     engine = cluster.engines[1]
@@ -174,7 +174,7 @@ def test_lowering_n_and_raising_it_again_brings_back_nothing_deleted() -> None:
 
 
 @pytest.mark.parametrize("level", [10, 11])
-def test_replicas_with_the_same_tree_are_not_asked_about_each_stray(level: int) -> None:
+def test_replicas_with_equal_trees_are_not_asked_about_each_leftover_key(level: int) -> None:
     cluster = SmallCluster(options=OPTIONS, level=level)
     for index in range(20):
         cluster.put(1, b"k%d" % index, b"v")
@@ -184,7 +184,7 @@ def test_replicas_with_the_same_tree_are_not_asked_about_each_stray(level: int) 
     assert asked == {HoldsTreesAsk if level == 11 else HoldsAsk}
 
 
-def test_a_stray_that_arrives_after_its_tree_was_confirmed_is_handed_over() -> None:
+def test_a_leftover_key_that_arrives_after_its_tree_was_confirmed_is_handed_over() -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"{k}", b"v", w=3)
     leaver, transmit = cluster.preference_list(b"{k}")[0][2], cluster.transmit
@@ -200,7 +200,7 @@ def test_a_stray_that_arrives_after_its_tree_was_confirmed_is_handed_over() -> N
     assert cluster.bodies(b"{k}late") == [None if number == leaver else body for number in (1, 2, 3)]
 
 
-def test_the_only_copy_is_handed_over_before_it_is_forgotten() -> None:
+def test_the_only_copy_of_a_key_is_handed_over_before_it_is_dropped() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = cluster.preference_list(b"k")[0]
     cluster.cut(write_replicas[2], write_replicas[0])

@@ -44,7 +44,7 @@ def test_a_tombstone_is_collected_from_all_replicas_after_grace_and_not_before()
         assert confirmed == known > 0, "it took part in it"
 
 
-def test_a_quiet_time_separates_the_proof_and_the_removal() -> None:
+def test_a_quiet_period_separates_the_confirmation_of_a_tombstone_from_its_removal() -> None:
     cluster = SmallCluster(options=OPTIONS)
     deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
@@ -78,7 +78,7 @@ def test_while_one_replica_is_away_nothing_is_collected_however_long() -> None:
 
 
 @pytest.mark.parametrize("silent", [CollectAsk, CollectReply])
-def test_a_lost_request_or_answer_does_not_count_as_proof(silent: type[PeerMessage]) -> None:
+def test_a_lost_request_or_answer_does_not_count_as_a_confirmation(silent: type[PeerMessage]) -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
@@ -119,7 +119,7 @@ def test_a_replica_with_a_different_record_prevents_the_collection() -> None:
     assert cluster.values(third, b"k") == []
 
 
-def test_a_put_between_the_proof_and_the_removal_is_kept() -> None:
+def test_a_put_between_the_confirmation_and_the_removal_of_a_tombstone_is_kept() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
@@ -150,7 +150,7 @@ def test_a_put_concurrent_with_the_delete_is_kept_when_the_tombstone_goes() -> N
     assert cluster.counter("records_collected") == 0
 
 
-def test_an_expired_value_leaves_the_disk_after_the_horizon_and_one_beside_it_stays() -> None:
+def test_an_expired_value_is_removed_after_the_grace_period_and_its_live_sibling_stays() -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"k", b"short", ttl_ms=60_000)
     cluster.put(1, b"k", b"long", EMPTY_CONTEXT)
@@ -179,7 +179,7 @@ def test_last_write_wins_collects_its_tombstone_as_well() -> None:
     assert gone(cluster)
 
 
-def test_a_replica_whose_clock_is_behind_refuses() -> None:
+def test_a_replica_whose_clock_is_behind_refuses_to_confirm_a_tombstone() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 0.01)
@@ -195,7 +195,7 @@ def test_a_replica_whose_clock_is_behind_refuses() -> None:
     assert gone(cluster)
 
 
-def test_a_fenced_replica_proves_nothing() -> None:
+def test_a_fenced_replica_confirms_no_tombstone() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = deleted(cluster)
     cluster.nodes[write_replicas[1]].on_disk_failed(StorageError("Input/output error"))
