@@ -10,7 +10,7 @@ from quorate.client.calls import Calls
 from quorate.client.wire.protocol import Command, Reply
 
 _BATCH_COMMANDS_MAX: Final = 100
-"""A node runs this many requests of one connection at a time (`PIPELINE_REQUESTS_MAX`), within their time limit."""
+"""Below `PIPELINE_REQUESTS_MAX`, so that a node runs a whole batch at a time, within the batch's time limit."""
 _BATCH_BYTES_MAX: Final = 128 * 1024
 """A batch fits the sockets' buffers. Otherwise client and node could each wait for the other to read."""
 
