@@ -1,7 +1,8 @@
 """Deletes all keys of a database, or of all databases, that the user may write. Read-only buckets are spared.
 
 All `conflicts=none` buckets are emptied together, by one ring change (`metadata.bucket_epochs`), however few keys they
-hold. Deleting the keys of a listing would tear transactions, which can change or create keys in between.
+hold. Deleting the keys of a listing would tear transactions, which can change or create keys in between. So would a
+list of the buckets: a user's rights such as `app*` become wildcards in the ring.
 
 A large always-writable bucket is emptied by a ring change too. A small one is deleted key by key, because that change
 needs all members.
@@ -10,28 +11,30 @@ needs all members.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
 from functools import partial
+from itertools import filterfalse
 from typing import Final, NamedTuple
 
 from quorate.base import databases, steps
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.keyspace import ALL_BUCKETS, split_name
 from quorate.data.fan_out import for_each
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.listing import Pages
-from quorate.data.session import Failed, Session, checked
+from quorate.data.session import Failed, Session
 from quorate.data.tables import protection
 from quorate.data.types import generic
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.interface.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.interface.store import Admin, ClusterAdmin
+from quorate.metadata.bucket_epochs import is_wildcard, matching, wildcard
 from quorate.values.requests import PutRequest
 
 DROPPED_KEYS_MIN: Final = 1_000
 """An always-writable bucket is emptied by a ring change once the listing has found this many keys in it."""
-LISTED_KEYS_MAX: Final = 10_000
-"""The buckets that match a user's wildcards are found by listing this many keys, and beyond that by their sizes."""
+LISTED_PAGES_MAX: Final = 10
+"""After this many pages, one ring change empties all always-writable buckets. The listing would also have to pass
+through those that the flush spares, however large they are."""
 _COUNTED_BUCKETS_MAX: Final = 10_000
 
 
@@ -40,6 +43,13 @@ class Flushed(NamedTuple):
     """The number of keys that were deleted one by one."""
     buckets: list[bytes]
     """The buckets that were deleted as a whole."""
+
+
+class _Scope(NamedTuple):
+    buckets: list[bytes]
+    """Names and wildcards (`metadata.bucket_epochs`)."""
+    spared: list[bytes]
+    """The exceptions to the wildcards."""
 
 
 class Flush:
@@ -52,21 +62,37 @@ class Flush:
         self._named = list(cluster.buckets())
         """The buckets with properties of their own."""
         self._dropped: list[bytes] = []
+        rights = session.account.rights(True)
+        listed = pattern.buckets(rights)
+        among = pattern.among(rights) if listed is None else ()
+        self._names = listed or [right for right in among if not right.endswith(b"*")]
+        self._wildcards = [wildcard(right[:-1]) for right in among if right.endswith(b"*")]
+        self._is_listing_needed = (
+            bool(self._wildcards) and ALL_BUCKETS not in self._wildcards and cluster.level() < LEVEL_0_12
+        )
+        """True if the user's wildcards cannot be part of a ring change, because the upgrade is not finished."""
 
     async def run(self) -> Flushed:
         """Delete the keys. If a bucket holds a protected table, nothing is deleted."""
-        reached = list(filter(self._reaches, self._named))
-        await protection.check_deletion(self._session, reached)
-        rights = self._session.account.rights(True)
-        listed = self._pattern.buckets(rights)
-        if listed is not None or not self._is_transactional(DEFAULTS):
-            candidates = reached if listed is None else list(filter(self._reaches, listed))
-            await self._require_drop(list(filter(self._is_transactional, candidates)))
-            is_done = listed is not None and all(map(self._is_transactional, candidates))
-        else:
-            await (self._drop_all_transactional() if b"*" in rights else self._drop_matching())
-            is_done = all(map(self._is_transactional, reached))
-        return Flushed(0 if is_done else await self._delete_always_writable(), self._dropped)
+        await protection.check_deletion(self._session, filter(self._reaches, self._named))
+        transactional, always_writable = self._scope(True), self._scope(False)
+        if transactional.buckets and (failure := await self._drop(transactional)):
+            raise Failed(failure)
+        is_done = not always_writable.buckets and not self._is_listing_needed
+        return Flushed(0 if is_done else await self._delete_listed(always_writable), self._dropped)
+
+    def _scope(self, is_transactional: bool) -> _Scope:
+        """The `conflicts=none` buckets to empty, or the always-writable ones."""
+
+        def is_wanted(bucket: bytes) -> bool:
+            return self._reaches(bucket) and self._is_transactional(bucket) == is_transactional
+
+        if self._is_listing_needed or self._is_transactional(DEFAULTS) != is_transactional:
+            named = matching(self._wildcards, self._named)
+            return _Scope(list(filter(is_wanted, dict.fromkeys([*self._names, *named]))), [])
+        # Name the exceptions instead of the buckets, because a transaction may be creating another bucket.
+        known = matching(self._wildcards, [*databases.BUCKETS.values(), *self._named])
+        return _Scope([*filter(is_wanted, self._names), *self._wildcards], list(filterfalse(is_wanted, known)))
 
     def _reaches(self, bucket: bytes) -> bool:
         session = self._session
@@ -77,75 +103,37 @@ class Flush:
         properties = self._session.store.bucket_properties
         return properties(bucket).serialised or properties(bucket, True).serialised
 
-    async def _drop(self, buckets: list[bytes], spared: Sequence[bytes] = ()) -> Failure | None:
+    async def _drop(self, scope: _Scope) -> Failure | None:
         """Empty whole buckets. Returns a failure, without emptying any, if that is not possible now."""
-        result: Admin | Failure = await steps.Wait(partial(self._cluster.flush_buckets, buckets, spared=spared))
+        flush = partial(self._cluster.flush_buckets, scope.buckets, spared=scope.spared)
+        result: Admin | Failure = await steps.Wait(flush)
         if isinstance(result, Failure):
             if result.kind == "unknown":
                 raise Failed(result)  # The flush may still take effect, and would then delete keys written after an OK.
             return result
-        self._dropped += buckets
+        self._dropped += scope.buckets
         self._session.has_written, self._session.progress = True, f"{len(self._dropped)} buckets deleted, then"
         return None
 
-    async def _require_drop(self, buckets: list[bytes], spared: Sequence[bytes] = ()) -> None:
-        if buckets and (failure := await self._drop(buckets, spared)):
-            raise Failed(failure)
-
-    async def _drop_all_transactional(self) -> None:
-        """Name the exceptions instead of the buckets, because a transaction may be creating another bucket."""
-        others = [bucket for bucket in databases.BUCKETS.values() if not self._pattern.lists(bucket)]
-        others += [bucket for bucket in self._named if not self._is_transactional(bucket)]
-        await self._require_drop([ALL_BUCKETS], others)
-
-    async def _drop_matching(self) -> None:
-        """Find the `conflicts=none` buckets that match the user's wildcards, and empty them together."""
-        seen: dict[bytes, None] = {}
-        is_complete = False
-        while not is_complete:
-            found, is_complete = await self._list_buckets(seen)
-            if not is_complete and not seen:
-                found |= await self._buckets_with_keys()
-            await self._require_drop([one for one in found if self._reaches(one) and self._is_transactional(one)])
-            seen |= found
-
-    async def _list_buckets(self, seen: dict[bytes, None]) -> tuple[dict[bytes, None], bool]:
-        """Return buckets with keys, other than those in `seen`, and whether the listing has reached its end."""
-        found: list[bytes] = []
-        async for page in Pages(self._session, self._pattern, to_write=True):
-            found += [bucket for bucket, _ in map(split_name, page) if bucket not in seen]
-            if len(found) > LISTED_KEYS_MAX:
-                return dict.fromkeys(found), False
-        return dict.fromkeys(found), True
-
-    async def _buckets_with_keys(self) -> dict[bytes, None]:
-        """Ask single replicas for their buckets. That is fast at any size, but may miss a bucket that is very new."""
-        found: dict[bytes, None] = {}
-        request = SizesRequest()
-        while self._session.connected:
-            page: SizesPage = checked(await steps.Wait(partial(self._cluster.bucket_sizes, request)))
-            found |= dict.fromkeys([one.name for one in page.buckets if self._reaches(one.name)])
-            if not page.cursor:
-                return found
-            request = SizesRequest(cursor=page.cursor)
-        raise Failed(Failure("unavailable", "the client closed the connection"))
-
-    async def _delete_always_writable(self) -> int:
-        """Empty the always-writable buckets. Returns the number of keys that were deleted one by one."""
-        session, deleted, may_drop = self._session, 0, True
-        whole = self._pattern.is_everything and session.account.everything and not self._is_transactional(DEFAULTS)
+    async def _delete_listed(self, scope: _Scope) -> int:
+        """Empty the buckets that remain, by a listing. Returns the number of keys that were deleted one by one."""
+        session, deleted, may_drop, page_count = self._session, 0, True, 0
+        whole = self._pattern.is_everything and session.account.everything and ALL_BUCKETS in scope.buckets
         seen: Counter[bytes] = Counter()
-        pages = Pages(session, self._pattern, to_write=True)
+        only = [] if self._is_listing_needed or any(map(is_wildcard, scope.buckets)) else scope.buckets
+        pages = Pages(session, self._pattern, True, only)
         async for page in pages:
+            page_count += 1
             keys = list(map(split_name, page))
             wanted = {one: self._is_left(one) for one in dict(keys)}
             keys = [key for key in keys if wanted[key[0]]]
             buckets = [ALL_BUCKETS if whole else bucket for bucket, _ in keys]
             seen.update(buckets)
             large = [bucket for bucket in dict.fromkeys(buckets) if seen[bucket] >= DROPPED_KEYS_MIN]
-            if large and may_drop:
-                if await self._drop(large, list(filter(self._is_transactional, self._named))) is None:
-                    if whole:
+            drops_all = ALL_BUCKETS in large or (page_count > LISTED_PAGES_MAX and not self._is_listing_needed)
+            if (large or drops_all) and may_drop:
+                if await self._drop(scope if drops_all else _Scope(large, [])) is None:
+                    if drops_all:
                         break
                     pages.restart()  # The cursor became invalid when its bucket was deleted.
                     continue
@@ -160,4 +148,5 @@ class Flush:
         return deleted
 
     def _is_left(self, bucket: bytes) -> bool:
-        return self._reaches(bucket) and not self._is_transactional(bucket) and bucket not in self._dropped
+        is_emptied = bucket in self._dropped or (self._is_transactional(bucket) and not self._is_listing_needed)
+        return self._reaches(bucket) and not is_emptied

@@ -5,6 +5,7 @@ They list the keys page by page, check the user's rights for each page, and stop
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from math import inf
 from typing import Final
 
@@ -23,15 +24,15 @@ _NAME_BYTES: Final = 8
 
 
 async def _page(
-    session: Session, pattern: KeyPattern, cursor: str, limit: int, to_write: bool = False
+    session: Session, pattern: KeyPattern, cursor: str, limit: int, to_write: bool = False, only: Sequence[bytes] = ()
 ) -> tuple[list[bytes], str]:
     """Return a page of names, and the cursor of the next page.
 
-    If the user's rights name specific buckets, they are listed one by one, and the cursor begins with its bucket.
-    Otherwise a single listing covers all buckets.
+    If `only` or the user's rights name specific buckets, they are listed one by one, and the cursor begins with its
+    bucket. Otherwise a single listing covers all buckets.
     """
     rights = session.account.rights(to_write)
-    buckets = pattern.buckets(rights)
+    buckets = sorted(only) or pattern.buckets(rights)
     at, _, inside = cursor.partition(".")
     later = [ALL_BUCKETS] if buckets is None else [bucket for bucket in buckets if bucket.hex() >= at]
     found: list[bytes] = []
@@ -51,7 +52,10 @@ async def _page(
 class Pages:
     """Iterates over the matching names, a page at a time. A page may be empty."""
 
-    def __init__(self, session: Session, pattern: KeyPattern, to_write: bool = False) -> None:
+    def __init__(
+        self, session: Session, pattern: KeyPattern, to_write: bool = False, only: Sequence[bytes] = ()
+    ) -> None:
+        self._only = only
         self._to_write = to_write
         self._session = session
         self._pattern = pattern
@@ -72,7 +76,7 @@ class Pages:
         if not session.connected:
             raise Failed(Failure("unavailable", "the client closed the connection"))
         names, self._cursor = await _page(
-            session, self._pattern, self._cursor or "", LIST_PAGE_KEYS_MAX, self._to_write
+            session, self._pattern, self._cursor or "", LIST_PAGE_KEYS_MAX, self._to_write, self._only
         )
         return names
 

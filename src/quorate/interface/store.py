@@ -312,8 +312,9 @@ class ClusterAdmin(Protocol):
         self, buckets: Sequence[bytes], reply: Callable[[Admin | Failure], None], spared: Sequence[bytes] = ()
     ) -> None:
         """Delete all keys of these buckets at one instant, for FLUSHDB and FLUSHALL. `spared` are the exceptions to
-        `ALL_BUCKETS`. Unlike `delete_buckets`, it keeps staged or previous contents (`change_bucket_epoch`), and for an
-        always-writable bucket it needs all members. A failure means that nothing was deleted, unless it is `unknown`.
+        `ALL_BUCKETS` and other wildcards (`metadata.bucket_epochs.wildcard`). Unlike `delete_buckets`, it keeps staged
+        or previous contents (`change_bucket_epoch`), and for an always-writable bucket it needs all members. A failure
+        means that nothing was deleted, unless it is `unknown`.
         """
 
     def bucket_epoch(self, bucket: bytes) -> int:

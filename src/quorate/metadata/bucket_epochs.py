@@ -10,16 +10,16 @@ which is stored under the name alone. A new id is the version of the ring that i
     dropped   any other: no request reaches it, and each node removes its records in the background
 
 An `Entry` holds a bucket's ids. Buckets without their own entry use a shared one, so deleting or replacing all buckets
-takes constant work. The entry of a bucket that stays empty is removed in the end
-(`node.upkeep.buckets.vacant_buckets`).
+takes constant work. Likewise, a *wildcard* has an entry for all buckets with a prefix, and the longest prefix applies.
+The entry of a bucket that stays empty is removed in the end (`node.upkeep.buckets.vacant_buckets`).
 
 A range delete would not do: buckets share hash trees, and a node that was away would bring the records back.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
-from typing import Annotated, Final
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Annotated, Final, TypeVar
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
@@ -27,12 +27,48 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import ALL_BUCKETS, bucket_epoch_of, bucket_name, stored_bucket
+from quorate.base.limits import BUCKET_NAME_BYTES_MAX
 from quorate.base.ranges import Bucket, Count
+
+T = TypeVar("T")
 
 ENTRIES_MAX: Final = 20_000
 """The most buckets that can have their own `Entry`. A bucket gets one when it is deleted or replaced individually."""
 FREED_TOGETHER_MAX: Final = 128
 NOT_STAGED: Final = "the load was cancelled: the bucket was deleted, or another load of it has started"
+_WILDCARD_SUFFIX: Final = b"*:"
+"""A bucket's name may contain a `*`, but no colon."""
+
+
+def wildcard(prefix: bytes) -> bytes:
+    """The name that stands for all buckets with this prefix. Unless that is empty, it needs feature level 11."""
+    return prefix + _WILDCARD_SUFFIX if prefix else ALL_BUCKETS
+
+
+def is_wildcard(name: bytes) -> bool:
+    return name == ALL_BUCKETS or name.endswith(_WILDCARD_SUFFIX)
+
+
+def matching(wildcards: Iterable[bytes], names: Iterable[bytes]) -> list[bytes]:
+    """The buckets and wildcards in `names` that one of `wildcards` covers. Plain names in `wildcards` are ignored."""
+    prefixes = tuple(one.removesuffix(_WILDCARD_SUFFIX) for one in wildcards if is_wildcard(one))
+    return [name for name in names if name.removesuffix(_WILDCARD_SUFFIX).startswith(prefixes)]
+
+
+def prefix_lengths(names: Iterable[bytes]) -> list[int]:
+    """The lengths of the prefixes of the wildcards among `names`, longest first."""
+    lengths = {len(name) - len(_WILDCARD_SUFFIX) for name in names if name.endswith(_WILDCARD_SUFFIX)}
+    return sorted(lengths, reverse=True)
+
+
+def inherited(values: Mapping[bytes, T], lengths: Sequence[int], name: bytes, shared: T) -> T:
+    """The value of the longest other wildcard that covers `name`, or `shared`. `lengths` are `prefix_lengths`."""
+    prefix = name.removesuffix(_WILDCARD_SUFFIX)
+    for length in lengths:
+        covering = prefix[:length] + _WILDCARD_SUFFIX
+        if covering in values and covering != name:
+            return values[covering]
+    return shared
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):
@@ -68,13 +104,17 @@ class BucketEpochs(msgspec.Struct, frozen=True):
     """The ring version that added the buckets to `closed`."""
     freed: Count | UnsetType = UNSET
     """The value of `closed_at` when entries were last removed. Epochs up to this id count as dropped unless in use."""
+    prefix_lengths: Annotated[list[Count], Meta(max_length=BUCKET_NAME_BYTES_MAX)] | UnsetType = UNSET
+    """`prefix_lengths(buckets)`, so that a request need not search for wildcards. Unset if there are none."""
 
     def entry(self, name: bytes) -> Entry:
-        return self.buckets.get(name, self.shared)
+        if self.prefix_lengths is UNSET or name in self.buckets:
+            return self.buckets.get(name, self.shared)
+        return inherited(self.buckets, self.prefix_lengths, name, self.shared)
 
     def live(self, name: bytes) -> bytes:
         """The name, including the live epoch's id, under which the records of bucket `name` are stored."""
-        return stored_bucket(name, self.buckets.get(name, self.shared).live)
+        return stored_bucket(name, self.entry(name).live)
 
     def read_as(self, bucket: bytes) -> bytes:
         """The stored name (bucket name plus epoch id) that a read should use. This is `bucket` itself if it names a
@@ -115,15 +155,11 @@ class BucketEpochs(msgspec.Struct, frozen=True):
 
     def flushed(self, names: Sequence[bytes], version: int, spared: Collection[bytes] = ()) -> BucketEpochs:
         """Give these buckets an empty live epoch, for a client's flush. Unlike `deleted`, this keeps their staged and
-        previous epochs."""
-
-        def emptied(entry: Entry) -> Entry:
-            return replace(entry, live=version, changed=version)
-
-        if ALL_BUCKETS not in names:
-            return self._with(self.shared, self.buckets | {name: emptied(self.entry(name)) for name in names}, version)
-        entries = {name: emptied(entry) for name, entry in self.buckets.items()}
-        return self._with(emptied(self.shared), entries | {name: self.entry(name) for name in spared}, version)
+        previous epochs. `names` may have wildcards, to which `spared` are the exceptions."""
+        emptied = [*names, *matching(names, self.buckets)]
+        entries = self.buckets | {name: replace(self.entry(name), live=version, changed=version) for name in emptied}
+        entries |= {name: self.entry(name) for name in matching(names, spared)}
+        return self._with(entries.pop(ALL_BUCKETS, self.shared), entries, version)
 
     def with_staged(self, name: bytes, version: int) -> BucketEpochs:
         """Stage an empty epoch with the id `version`, in place of any that was staged before."""
@@ -199,14 +235,16 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return self._with(changed(self.shared), {one: changed(entry) for one, entry in self.buckets.items()}, version)
 
     def _with(self, shared: Entry, buckets: dict[bytes, Entry], version: int) -> BucketEpochs:
-        buckets = {name: entry for name, entry in buckets.items() if entry != shared}
+        lengths = prefix_lengths(buckets)
+        buckets = {name: one for name, one in buckets.items() if one != inherited(buckets, lengths, name, shared)}
         if len(buckets) > ENTRIES_MAX:
             raise CallerError(
                 f"{ENTRIES_MAX} different buckets have been deleted or loaded, which is the limit. Reuse their names. "
                 "Empty ones stop counting while all members are up"
             )
         closed = [name for name in self.closed or () if buckets.get(name) == self.entry(name)]
-        return replace(self, shared=shared, buckets=buckets, changed=version, closed=closed or UNSET)
+        table = replace(self, shared=shared, buckets=buckets, changed=version, closed=closed or UNSET)
+        return replace(table, prefix_lengths=prefix_lengths(buckets) or UNSET)
 
 
 UNUSED: Final = BucketEpochs()

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from hiredis import ReplyError
 
-from quorate.data import flush, listing
+from quorate.base.feature_level import LEVEL_0_12
+from quorate.metadata.bucket_epochs import is_wildcard
 from quorate.node.consistent.groups.pause import LeaderPause
 from quorate.values.transactions.protocol import APPLY, COMMIT
 from tests.unit.transaction_cluster import TransactionCluster
@@ -20,13 +21,20 @@ TRANSACTIONS = {
 }
 
 
-def flush_during_transactions(cluster, flusher, command, kind="MULTI", counters=COUNTERS):
+def client_with(cluster, *rights):
+    cluster.server(2).logins.renew({"app": user(write=rights)})
+    client = cluster.client(2)
+    client.call("AUTH", "app", PASSWORD)
+    return client
+
+
+def flush_during_transactions(cluster, flusher, command, kind="MULTI", counters=COUNTERS, new_key="app:new-{}"):
     """Each transaction also creates a key, which no earlier listing has."""
     writer, created = cluster.client(1), []
     writer.call("MSET", *[word for at in range(20) for word in (f"app:{at}", 1)])
 
     def write():
-        created.append(f"app:new-{len(created)}")
+        created.append(new_key.format(len(created)))
         writer.send(*TRANSACTIONS[kind]([*counters, created[-1]]))
 
     def is_flushed():
@@ -66,19 +74,70 @@ def test_a_flush_never_leaves_a_transaction_half_applied(command, kind, road):
 
 
 @pytest.mark.sample(2)
-@pytest.mark.parametrize(
-    ("rights", "listed_max"), [(("app", "app-a", "app-m", "app-z"), 100), (("app*",), 100), (("app*",), 3)]
-)
-def test_a_flush_by_a_user_with_limited_rights_leaves_no_transaction_half_applied(rights, listed_max, monkeypatch):
-    monkeypatch.setattr(listing, "LIST_PAGE_KEYS_MAX", 5)
-    monkeypatch.setattr(flush, "LISTED_KEYS_MAX", listed_max)
+@pytest.mark.parametrize("rights", [("app", "app-a", "app-m", "app-z"), ("app*",), ("app", "app-*"), ("*",)])
+def test_a_flush_by_a_user_with_limited_rights_leaves_no_transaction_half_applied(rights):
     cluster = TransactionCluster()
-    cluster.client(1).call("SET", "other:k", "kept")
-    cluster.server(2).logins.renew({"app": user(write=rights)})
-    flusher = cluster.client(2)
-    flusher.call("AUTH", "app", PASSWORD)
-    flush_during_transactions(cluster, flusher, "FLUSHDB")
-    assert cluster.client(1).call("GET", "other:k") == b"kept"
+    other = "redis-db-1:k" if "*" in rights else "other:k"
+    cluster.client(1).call("SET", other, "kept")
+    flush_during_transactions(cluster, client_with(cluster, *rights), "FLUSHDB")
+    assert cluster.client(1).call("GET", other) == b"kept"
+
+
+@pytest.mark.sample(3)
+@pytest.mark.parametrize("command", ["FLUSHDB", "FLUSHALL", "FLUSHDB ASYNC"])
+@pytest.mark.parametrize("kind", TRANSACTIONS)
+@pytest.mark.parametrize("rights", ["app*", "*"])
+def test_a_flush_does_not_half_apply_a_transaction_that_creates_a_bucket(command, kind, rights):
+    cluster = TransactionCluster()
+    flush_during_transactions(cluster, client_with(cluster, rights), command, kind, new_key="app-new-{}:k")
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("command", ["FLUSHDB", "FLUSHALL"])
+@pytest.mark.parametrize("rights", [("app*", "redis-*"), ("*",)])
+def test_a_flush_leaves_no_key_that_a_rename_has_moved_to_a_new_bucket(command, rights):
+    cluster = TransactionCluster()
+    mover, flusher, names = cluster.client(1), client_with(cluster, *rights), ["app-0:k"]
+    mover.call("SET", names[0], 1)
+    flusher.send([command])
+    while not flusher.has_reply():
+        names.append(f"app-{len(names)}:k")
+        mover.call("RENAME", *names[-2:])
+    assert flusher.reply() == b"OK" and len(names) > 2 and mover.call("EXISTS", *names) == 0
+
+
+def test_a_flush_with_wildcards_spares_what_its_user_may_not_delete():
+    cluster = TransactionCluster()
+    admin, flusher = cluster.client(1), client_with(cluster, "app*", "redis-*")
+    deleted, kept = ["app:k", "app*:k", "apple:k"], ["ap:k", "app-fixed:k", "redis-db-1:k", "k"]
+    admin.call("MSET", *[word for key in deleted + kept for word in (key, 1)])
+    admin.call("KV.BUCKET", "app-fixed", "read_only=true")
+    assert flusher.call("FLUSHDB") == b"OK"
+    assert admin.call("MGET", *deleted, *kept) == [None] * len(deleted) + [b"1"] * len(kept)
+    assert flusher.call("FLUSHALL") == b"OK"
+    assert admin.call("MGET", *kept) == [b"1", b"1", None, b"1"]
+    assert isinstance(admin.call("KV.DROP", "a*:"), ReplyError)  # Only a flush takes wildcards.
+
+
+def test_a_flush_with_wildcards_keeps_the_ring_readable_for_the_previous_release(monkeypatch):
+    cluster = TransactionCluster()
+    flusher = client_with(cluster, "app*")
+    monkeypatch.setattr(cluster.nodes[2], "level", lambda: LEVEL_0_12 - 1)
+    cluster.client(1).call("MSET", "app:k", 1, "apple:k", 1, "other:k", 1)
+    assert flusher.call("FLUSHDB") == b"OK"
+    assert cluster.client(1).call("KEYS", "*") == [b"other:k"]
+    assert not any(map(is_wildcard, cluster.nodes[2].view.bucket_epochs.buckets))
+
+
+def test_a_flush_in_multi_keeps_its_place_or_is_refused():
+    client = TransactionCluster().client(1)
+    client.call("SET", "b:old", 1)
+    client.send_multi([["SET", "b:x", 1], ["FLUSHDB"], ["SET", "b:y", 1]])
+    assert isinstance(client.reply(), ReplyError) and client.call("KEYS", "*") == [b"b:old"]
+    client.send_multi([["FLUSHDB"], ["SET", "b:y", 1]])
+    assert client.reply() == [b"OK", b"OK"] and client.call("KEYS", "*") == [b"b:y"]
+    client.send_multi([["SET", "b:x", 1], ["FLUSHALL"]])
+    assert client.reply() == [b"OK", b"OK"] and client.call("KEYS", "*") == []
 
 
 @pytest.mark.sample(1)

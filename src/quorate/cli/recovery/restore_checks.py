@@ -21,6 +21,7 @@ from quorate.dynamo.versions.record import decode_record
 from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.merged_backups import Source
 from quorate.interface.partial_transactions import some_listed
+from quorate.metadata.bucket_epochs import inherited, prefix_lengths
 from quorate.metadata.contents import ClusterMetadata
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BUCKETS_LISTED_MAX
@@ -41,7 +42,8 @@ class LeftOut:
         self._table = backed_up.bucket_epochs
         self._read_only = set(state.get("read_only", ()))
         compares = state.get("cluster_id") == backed_up.ring.cluster_id and not resumes
-        self._live: dict[str, int] = state["live"] if compares else {}
+        self._live = {bytes.fromhex(name): live for name, live in state["live"].items()} if compares else {}
+        self._prefix_lengths = prefix_lengths(self._live)
         self.keys = 0
         self.reasons: dict[bytes, str] = {}
 
@@ -57,7 +59,10 @@ class LeftOut:
     def is_replaced(self, bucket: bytes) -> bool:
         """True if `bucket` was deleted or replaced after the backup. The empty name means all buckets that the ring
         omits."""
-        return bool(self._live) and self._live.get(bucket.hex(), self._live[""]) != self._table.entry(bucket).live
+        if not self._live:
+            return False
+        shared = inherited(self._live, self._prefix_lengths, bucket, self._live[b""])
+        return bool(self._live.get(bucket, shared) != self._table.entry(bucket).live)
 
     def skips(self, source: bytes, target: bytes) -> bool:
         """True if a record of `source` must not be loaded into `target`. Call it once for each record, as it counts

@@ -150,3 +150,22 @@ def test_a_flush_waits_for_overload_to_pass(monkeypatch: pytest.MonkeyPatch) -> 
     put, refusals = node.put, [Failure("overloaded", "too many requests in flight", [], 100)] * 25
     monkeypatch.setattr(node, "put", lambda request, reply: reply(refusals.pop()) if refusals else put(request, reply))
     assert ask(client, "FLUSHALL") == b"OK" and not refusals and ask(client, "DBSIZE") == 0
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("defaults", [(), (ALWAYS_WRITABLE,)], ids=["conflicts=none", "always writable"])
+@pytest.mark.parametrize("rights", [("*",), ("ca*", "redis-*", "small")])
+def test_a_flush_lists_few_keys_of_large_buckets_whether_it_empties_or_spares_them(defaults, rights, monkeypatch):
+    monkeypatch.setattr(listing, "LIST_PAGE_KEYS_MAX", 2)
+    monkeypatch.setattr(flush, "LISTED_PAGES_MAX", 5)
+    clients = Clients(3, *defaults)
+    ask(clients.client(), "KV.BUCKET", "carts", "conflicts=lww")
+    clients.cluster.world.run(20_000)
+    admin, node, pages = filled(clients), clients.cluster.nodes[2], []
+    clients.servers[2].logins.renew({"shop": user(write=rights)})
+    shop, keys = clients.client(2), node.keys
+    shop.call("AUTH", "shop", PASSWORD)
+    monkeypatch.setattr(node, "keys", lambda request, reply: (pages.append(request), keys(request, reply)))
+    assert ask(shop, "FLUSHDB") == b"OK" and 0 < len(pages) < LARGE // 2
+    assert ask(admin, "DBSIZE") == (0 if "*" in rights else LARGE)
+    assert ask(admin, "SELECT", "1") and ask(admin, "DBSIZE") == LARGE

@@ -16,13 +16,14 @@ from msgspec.structs import replace
 from quorate.base.databases import FUNCTIONS
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.ring.buckets import DEFAULTS, is_read_only, majority
 from quorate.dynamo.ring.view import BucketView
 from quorate.interface.partial_transactions import LostDisks
 from quorate.interface.store import Admin, BucketEpochStep
-from quorate.metadata.bucket_epochs import BucketEpochs
+from quorate.metadata.bucket_epochs import BucketEpochs, is_wildcard, matching
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.messages import StandingAsk
 from quorate.metadata.placement.regions import shown_region
@@ -61,6 +62,7 @@ class BucketEpochChanges(Component):
         """Delete buckets with all their epochs, as described for `interface.store.ClusterAdmin.delete_buckets`."""
 
         def deleted(present: ClusterMetadata, version: int) -> BucketEpochs:
+            _check_names(buckets)
             table = present.bucket_epochs
             if if_live is not None and any(table.entry(name).live != if_live for name in buckets):
                 raise CallerError(CHANGED)
@@ -72,6 +74,7 @@ class BucketEpochChanges(Component):
         """Empty buckets for a client, as described for `interface.store.ClusterAdmin.flush_buckets`."""
 
         def flushed(present: ClusterMetadata, version: int) -> BucketEpochs:
+            _check_names([name for name in buckets if present.level < LEVEL_0_12 or not is_wildcard(name)])
             functions = [FUNCTIONS] if FUNCTIONS in present.buckets.buckets else []
             return present.bucket_epochs.flushed(buckets, version, [*_spared(present, buckets), *functions, *spared])
 
@@ -81,7 +84,7 @@ class BucketEpochChanges(Component):
             away = await self._away()
             if away and (needs_all or could_acknowledge(away, _write_quorums(self._view, kinds))):
                 return self._peers.failure("unavailable", "nothing was deleted: too many members are away", away)
-            if holds.holds_any(buckets):
+            if holds.holds_any([*buckets, *matching(buckets, holds.until_ms)]):
                 return Failure("unavailable", "a backup is being restored")
             result = await self._decided(buckets, flushed, spared=spared)
             if needs_all and isinstance(result, Admin) and result.document["unreached"]:
@@ -100,6 +103,7 @@ class BucketEpochChanges(Component):
         lost = LostDisks()
 
         def changed(present: ClusterMetadata, version: int) -> BucketEpochs:
+            _check_names([bucket])
             table = present.bucket_epochs
             match step:
                 case "stage":
@@ -174,9 +178,6 @@ class BucketEpochChanges(Component):
 
         if not view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
-        for name in buckets:
-            if name != ALL_BUCKETS:
-                check_bucket_name(name)
         if failure := self._decisions.refusal(following) or await no_majority(self._node):
             return failure
         away = await self._away()
@@ -196,10 +197,17 @@ class BucketEpochChanges(Component):
         return Admin({"live": entry.live, "previous": entry.previous, "staged": entry.staged, "unreached": unreached})
 
 
+def _check_names(buckets: Sequence[bytes]) -> None:
+    for name in buckets:
+        if name != ALL_BUCKETS:
+            check_bucket_name(name)
+
+
 def _kinds(view: NodeView, buckets: Sequence[bytes], spared: Sequence[bytes]) -> list[BucketView]:
     """Return one bucket for each way in which these buckets are replicated."""
     exceptions = set(spared)
-    names = [DEFAULTS, *[one for one in view.named() if one not in exceptions]] if ALL_BUCKETS in buckets else buckets
+    names = [DEFAULTS if is_wildcard(name) else name for name in buckets]
+    names += [name for name in matching(buckets, view.named()) if name not in exceptions]
     return list({(one.scheme, one.serialised, one.converting): one for one in map(view.bucket, names)}.values())
 
 

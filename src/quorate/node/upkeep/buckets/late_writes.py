@@ -25,7 +25,7 @@ from quorate.base.keyspace import (
 )
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.versions.record import decode_record, encode_record
-from quorate.metadata.bucket_epochs import ENTRIES_MAX, BucketEpochs
+from quorate.metadata.bucket_epochs import ENTRIES_MAX, BucketEpochs, inherited, prefix_lengths
 from quorate.net.waits import pause
 from quorate.node.common.buckets.lone_writes import LoneWrites
 from quorate.node.common.buckets.messages import ContactAsk, ContactReply
@@ -57,7 +57,8 @@ class LateWrites(Component):
         serves, because a node that is catching up sees changes long after they happened."""
         self._live_since_ms: dict[bytes, float | None] = {}
         """Maps a bucket to the monotonic time at which this process saw it deleted or replaced, or to None if that time
-        is unknown. The entry `ALL_BUCKETS` applies to buckets that are not listed."""
+        is unknown. The entry of a wildcard, or else `ALL_BUCKETS`, applies to buckets that are not listed."""
+        self._prefix_lengths: list[int] = []
         self._has_served = False
         self._task = node.ports.tasks.add("late-writes", self._copy_if_due, 0)
         lone_writes.on_lone_write = lambda: self._task.wake(LOOK_INTERVAL_MS)
@@ -74,11 +75,13 @@ class LateWrites(Component):
             name: self._since_ms(name) if before.entry(name).live == table.entry(name).live else now_ms
             for name in (ALL_BUCKETS, *before.buckets, *table.buckets, *self._live_since_ms)
         }
-        own = {name: since_ms for name, since_ms in found.items() if since_ms != found[ALL_BUCKETS]}
+        self._prefix_lengths = lengths = prefix_lengths(found)
+        own = {name: ms for name, ms in found.items() if ms != inherited(found, lengths, name, found[ALL_BUCKETS])}
         self._live_since_ms = {ALL_BUCKETS: found[ALL_BUCKETS], **own} if len(own) <= 2 * ENTRIES_MAX else {}
 
     def _since_ms(self, name: bytes) -> float | None:
-        return self._live_since_ms.get(name, self._live_since_ms.get(ALL_BUCKETS))
+        since_ms = self._live_since_ms
+        return since_ms.get(name, inherited(since_ms, self._prefix_lengths, name, since_ms.get(ALL_BUCKETS)))
 
     def _on_ask(self, member: int, message: ContactAsk, age_ms: float) -> None:
         if self._view.serves:

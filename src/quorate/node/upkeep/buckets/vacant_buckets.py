@@ -27,7 +27,7 @@ from quorate.base.keyspace import ALL_BUCKETS, bucket_name, bucket_of_storage_ke
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.answers import answers_with_own, serve
 from quorate.dynamo.ring.buckets import BucketSettings
-from quorate.metadata.bucket_epochs import FREED_TOGETHER_MAX
+from quorate.metadata.bucket_epochs import FREED_TOGETHER_MAX, is_wildcard
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.net.waits import pause
@@ -204,7 +204,7 @@ def _may_be_freed(metadata: ClusterMetadata, name: bytes) -> bool:
     table = metadata.bucket_epochs
     entry = table.buckets.get(name)
     is_single = entry is not None and entry.previous is None and entry.staged is None
-    return is_single and table.shared.staged is None and name not in metadata.indexes
+    return is_single and not is_wildcard(name) and table.shared.staged is None and name not in metadata.indexes
 
 
 def _closed(present: ClusterMetadata, names: list[bytes]) -> ClusterMetadata:

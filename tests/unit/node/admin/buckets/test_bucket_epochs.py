@@ -8,6 +8,8 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from quorate.api.bucket_sizes import readable_sizes
 from quorate.base.failure import Failure
@@ -15,7 +17,7 @@ from quorate.base.keyspace import ALL_BUCKETS, stored_bucket
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.interface.reports.bucket_sizes import CountRequest, SizesRequest
 from quorate.interface.store import Admin, KeysRequest, MembershipChange
-from quorate.metadata.bucket_epochs import UNUSED
+from quorate.metadata.bucket_epochs import UNUSED, wildcard
 from quorate.node.admin.reports import bucket_census
 from quorate.values.elements.changes import IF_UNCHANGED
 from quorate.values.requests import PutRequest
@@ -337,6 +339,22 @@ def test_rolling_back_all_buckets_twice_leaves_a_later_load_alone() -> None:
     for version, expected in ((7, [0, 1, 5]), (8, [3, 3, 5])):
         table = table.rolled_back(ALL_BUCKETS, version)
         assert [table.entry(name).live for name in (b"other", b"early", b"late")] == expected
+
+
+NAMES = [b"a", b"a*", b"ab", b"abc", b"abd", b"b"]
+FLUSHED = st.sampled_from([*NAMES, *map(wildcard, [b"", b"a", b"ab", b"abc", b"b"])])
+
+
+@given(st.lists(st.tuples(st.lists(FLUSHED, min_size=1, max_size=2), st.lists(st.sampled_from(NAMES), max_size=2))))
+def test_a_flush_empties_exactly_the_buckets_that_it_names_or_matches(flushes) -> None:
+    table, live = UNUSED, dict.fromkeys(NAMES, 0)
+    for version, (names, others) in enumerate(flushes, 1):
+        spared = [name for name in others if name not in names]
+        prefixes = tuple(name[:-2] for name in names if name[-1:] in b":")
+        live |= {name: version for name in NAMES if name in names or (name.startswith(prefixes) and name not in spared)}
+        table = table.flushed(names, version, spared)
+    for one in (table, UNUSED.merged(table, 1_000), table.merged(UNUSED, 1_000)):
+        assert {name: one.entry(name).live for name in NAMES} == live
 
 
 def test_forked_rings_keep_the_deletes_of_both() -> None:

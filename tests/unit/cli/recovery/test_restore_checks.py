@@ -1,0 +1,19 @@
+"""A merge leaves out the buckets that were emptied after the backup."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from quorate.cli.recovery.restore_checks import LeftOut
+from quorate.metadata.bucket_epochs import wildcard
+from tests.unit.transaction_cluster import TransactionCluster
+
+
+def test_a_merge_leaves_out_the_buckets_that_a_flush_has_matched():
+    cluster = TransactionCluster(1)
+    node = cluster.nodes[1]
+    backed_up = node.view.metadata
+    cluster.call(partial(node.flush_buckets, [wildcard(b"app")], spared=[b"app-kept"]))
+    state = cluster.call(partial(node.begin_restore, b"", 0)).document
+    left_out = LeftOut(backed_up, state, resumes=False)
+    assert list(filter(left_out.is_replaced, [b"app", b"apple", b"app-kept", b"other"])) == [b"app", b"apple"]
